@@ -9,6 +9,7 @@ use std::io::Read as _;
 
 use dolmen_cli::golang;
 
+use crate::error::SettingsError;
 use crate::libyaml::SyntaxError;
 use crate::old::{Replacement, find_old};
 use crate::values::{Severity, Values};
@@ -142,26 +143,29 @@ const NO_KEY: &[&str] = &[
 ///
 /// # Errors
 /// The reason why it cannot be read or used, in etcd's words.
-pub fn read(path: &str) -> Result<Values, String> {
+pub fn read(path: &str) -> Result<Values, SettingsError> {
     let mut values = parse(&text(path)?)?;
     values.set_file(path.to_owned());
     Ok(values)
 }
 
 /// The text of a YAML file.
-pub fn text(path: &str) -> Result<String, String> {
-    let shown = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
-        std::io::ErrorKind::PermissionDenied => format!("open {path}: permission denied"),
-        _ => format!("read {path}: {error}"),
+pub fn text(path: &str) -> Result<String, SettingsError> {
+    let shown = |error: std::io::Error| {
+        let text = match error.kind() {
+            std::io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
+            std::io::ErrorKind::PermissionDenied => format!("open {path}: permission denied"),
+            _ => format!("read {path}: {error}"),
+        };
+        SettingsError::of_io(text, &error)
     };
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(shown)?;
     let length = file.take(MAX_BYTES + 1).read_to_end(&mut bytes).map_err(shown)?;
     if length as u64 > MAX_BYTES {
-        return Err(format!("read {path}: larger than {MAX_BYTES} bytes"));
+        return Err(format!("read {path}: larger than {MAX_BYTES} bytes").into());
     }
-    yaml::decode(&bytes).map_err(|why| format!("read {path}: {why}; save it as UTF-8"))
+    yaml::decode(&bytes).map_err(|why| format!("read {path}: {why}; save it as UTF-8").into())
 }
 
 /// Reads the flags in the text of a file.

@@ -8,6 +8,7 @@
 // This crate reads configuration files.
 #![allow(clippy::disallowed_methods)]
 
+mod error;
 pub mod file;
 pub mod help;
 mod libyaml;
@@ -21,6 +22,7 @@ use dolmen_cli::golang;
 use dolmen_cli::units::{self, DurationError};
 use dolmen_types::url::Url;
 
+pub use self::error::SettingsError;
 pub use self::review::FlagReview;
 
 /// The type of a flag's value.

@@ -14,7 +14,7 @@ mod unit;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 
-use dolmen_flags::{file, manifest, yaml};
+use dolmen_flags::{SettingsError, file, manifest, yaml};
 
 use self::connection::cluster_of;
 use self::settings::{Settings, Start, Variable, intended_flag, of_arguments, of_config_file};
@@ -24,8 +24,6 @@ use crate::{Cluster, Connection, Local, Mistake, Pod, Supervisor, UnitState, hos
 
 type Found = Result<Cluster, String>;
 
-/// The suffix of the error message for a file that the caller may not read.
-const DENIED: &str = "permission denied";
 const UNIT_ENVIRONMENT: &str = "/etc/default/dolmen";
 
 /// Searches below `DOLMEN_HOST_ROOT`, where a container has mounted its host's files, or else below `/`.
@@ -135,7 +133,7 @@ impl Host {
         let dir = setting("data-dir").unwrap_or_else(|| format!("/var/lib/rancher/{name}"));
         let file = self.existing(&format!("{dir}/server/db/etcd/config"))?;
         let supervisor = if name == "k3s" { Supervisor::Unit(service.unit) } else { Supervisor::Pod(Pod::default()) };
-        Some(of_config_file(&file).map(|settings| {
+        Some(of_config_file(&file).map_err(String::from).map(|settings| {
             let flags = self.translate(settings, &Start::default());
             cluster_of(Local { source: file, flags, supervisor, ..Local::default() }, Some("client"))
         }))
@@ -192,14 +190,14 @@ impl Host {
 /// Without its configuration file, a member's endpoint is not known.
 fn usable(cluster: Cluster) -> Found {
     match cluster.member.as_ref().and_then(|member| member.config_error.as_ref()) {
-        Some(why) if why.ends_with(DENIED) => Err(why.clone()),
+        Some(why) if why.is_denied() => Err(why.to_string()),
         Some(why) => Err(format!("{why}; the member cannot start with this configuration file")),
         None => Ok(cluster),
     }
 }
 
 fn is_readable(cluster: &Cluster) -> bool {
-    !cluster.member.iter().filter_map(|member| member.config_error.as_ref()).any(|why| why.ends_with(DENIED))
+    !cluster.member.iter().filter_map(|member| member.config_error.as_ref()).any(SettingsError::is_denied)
 }
 
 /// Whether a file belongs to root or to the caller.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use dolmen_cli::escape;
 use dolmen_client::Tls;
+use dolmen_flags::SettingsError;
 use dolmen_types::url::split_host_port;
 
 use super::sockets::overlap;
@@ -25,7 +26,7 @@ pub struct Local {
     /// The flags that are also set as variables.
     pub repeated: Vec<String>,
     /// Why the member's configuration file cannot be used.
-    pub config_error: Option<String>,
+    pub config_error: Option<SettingsError>,
     /// Lines of the member's files that do not have the effect that they seem to have.
     pub mistakes: Vec<Mistake>,
     pub supervisor: Supervisor,

@@ -24,6 +24,21 @@ pub struct Ports {
     pub connection_limits: ConnectionLimits,
 }
 
+/// Why a port cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct PortError {
+    pub text: String,
+    /// Another process listens there.
+    pub is_taken: bool,
+}
+
+impl PortError {
+    fn other(text: String) -> Self {
+        Self { text, is_taken: false }
+    }
+}
+
 /// The limits on the number of connections.
 #[derive(Clone)]
 pub struct ConnectionLimits {
@@ -68,8 +83,8 @@ impl Ports {
     ///
     /// # Errors
     /// The problem with a certificate or a port.
-    pub fn open(config: &Config) -> Result<Self, String> {
-        let secrets = secrets(config)?;
+    pub fn open(config: &Config) -> Result<Self, PortError> {
+        let secrets = secrets(config).map_err(PortError::other)?;
         let connection_limits = ConnectionLimits::of_system();
         for warning in config.unused_tls_settings() {
             tracing::warn!(security = true, "{warning}");
@@ -98,9 +113,9 @@ impl Ports {
                 let tls = secrets.client_server.clone().filter(|_| !plain);
                 match client.iter_mut().find(|port| mode != Mode::Metrics && port.is_at(url)) {
                     Some(port) if port.listener.mode != mode => {
-                        return Err(format!(
+                        return Err(PortError::other(format!(
                             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
-                        ));
+                        )));
                     }
                     Some(port) => {
                         port.listener.plain |= plain;
@@ -122,7 +137,7 @@ impl Ports {
     ///
     /// # Errors
     /// As [`bind`].
-    pub fn add_client(&mut self, url: Url) -> Result<(), String> {
+    pub fn add_client(&mut self, url: Url) -> Result<(), PortError> {
         let (socket, plain) = (bind(&url, false)?, !url.scheme.is_tls());
         let tls = self.secrets.client_server.clone().filter(|_| !plain);
         let listener =
@@ -211,11 +226,12 @@ pub fn shown(urls: &[Url]) -> Vec<String> {
 ///
 /// # Errors
 /// etcd's text, and a remedy.
-pub fn bind(url: &Url, shared: bool) -> Result<Bound, String> {
+pub fn bind(url: &Url, shared: bool) -> Result<Bound, PortError> {
     let (network, bound) = if url.scheme.is_unix() {
         ("unix", bind_unix(&url.address))
     } else {
-        let (host, port) = url.host_port().ok_or_else(|| format!("listen {url}: missing port in address"))?;
+        let (host, port) =
+            url.host_port().ok_or_else(|| PortError::other(format!("listen {url}: missing port in address")))?;
         ("tcp", if shared { bind_tcp_shared(host, port) } else { bind_tcp(host, port) })
     };
     bound.map_err(|error| {
@@ -233,7 +249,8 @@ pub fn bind(url: &Url, shared: bool) -> Result<Bound, String> {
             }
             _ => (error.to_string(), ""),
         };
-        format!("listen {network} {}: bind: {what}{remedy}", url.address)
+        let text = format!("listen {network} {}: bind: {what}{remedy}", url.address);
+        PortError { text, is_taken: error.kind() == ErrorKind::AddrInUse }
     })
 }
 
@@ -306,7 +323,8 @@ mod tests {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("binds");
         let address = taken.local_addr().expect("bound");
         let url = Url::parse_list(&format!("http://{address}")).expect("a URL").remove(0);
-        let refused = bind(&url, false).expect_err("in use");
+        let PortError { text: refused, is_taken } = bind(&url, false).expect_err("in use");
+        assert!(is_taken);
         assert!(
             refused.starts_with(&format!("listen tcp {address}: bind: address already in use; another process")),
             "{refused}"

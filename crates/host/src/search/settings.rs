@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use dolmen_flags::SettingsError;
 use dolmen_flags::file;
 use dolmen_flags::old::{Replacement, find_old};
 
@@ -162,7 +163,7 @@ fn difference(one: &str, other: &str) -> usize {
     one.len().max(other.len()) - back
 }
 
-pub fn of_config_file(path: &str) -> Result<Settings, String> {
+pub fn of_config_file(path: &str) -> Result<Settings, SettingsError> {
     let values = file::parse(&file::text(path)?).map_err(|why| format!("{path}: {why}"))?;
     let changed = dolmen_flags::all().filter(|flag| values.text(flag.name) != flag.default);
     Ok(changed.map(|flag| (flag.name.to_owned(), values.text(flag.name).to_owned())).collect())

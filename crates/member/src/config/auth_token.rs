@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_api::{KeyError, SignedTokens};
+use dolmen_flags::SettingsError;
 
 use dolmen_cli::golang::parse_duration;
 
@@ -17,7 +18,7 @@ const INVALID: &str = "auth: invalid auth options";
 ///
 /// # Errors
 /// An invalid flag; files or keys that cannot be used.
-pub fn parse(text: &str) -> Result<Option<Arc<SignedTokens>>, String> {
+pub fn parse(text: &str) -> Result<Option<Arc<SignedTokens>>, SettingsError> {
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
     let mut options = BTreeMap::new();
@@ -27,17 +28,17 @@ pub fn parse(text: &str) -> Result<Option<Arc<SignedTokens>>, String> {
             .filter(|(_, value)| !value.contains('='))
             .ok_or_else(|| format!("{INVALID}: {part:?} is not in the form name=value"))?;
         if options.insert(name, value).is_some() {
-            return Err(format!("{INVALID}: {name} is given twice"));
+            return Err(format!("{INVALID}: {name} is given twice").into());
         }
     }
     match kind {
         "simple" => Ok(None),
         "jwt" => signed(options).map(Some),
-        other => Err(format!("{INVALID}: unknown token type {other:?}; expected simple or jwt")),
+        other => Err(format!("{INVALID}: unknown token type {other:?}; expected simple or jwt").into()),
     }
 }
 
-fn signed(mut options: BTreeMap<&str, &str>) -> Result<Arc<SignedTokens>, String> {
+fn signed(mut options: BTreeMap<&str, &str>) -> Result<Arc<SignedTokens>, SettingsError> {
     let mut take = |name: &str| options.remove(name).filter(|value| !value.is_empty());
     let ttl = match take("ttl") {
         None => DEFAULT_TTL,
@@ -48,7 +49,8 @@ fn signed(mut options: BTreeMap<&str, &str>) -> Result<Arc<SignedTokens>, String
     };
     let read = |path: Option<&str>| match path {
         None => Ok(Vec::new()),
-        Some(path) => std::fs::read(path).map_err(|error| format!("{INVALID}: open {path}: {error}")),
+        Some(path) => std::fs::read(path)
+            .map_err(|error| SettingsError::of_io(format!("{INVALID}: open {path}: {error}"), &error)),
     };
     let (public, private) = (read(take("pub-key"))?, read(take("priv-key"))?);
     let method = take("sign-method").unwrap_or_default();
@@ -86,7 +88,7 @@ mod tests {
             (format!("jwt,sign-method=RS256,priv-key={secret}"), "invalid key"),
         ] {
             let refused = parse(&text).expect_err(&text);
-            assert!(refused.starts_with(expected), "{text}: {refused}");
+            assert!(refused.text.starts_with(expected), "{text}: {refused}");
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dolmen_backup::{Repository, Retention, Schedule, with_options};
+use dolmen_flags::SettingsError;
 
 /// How long a repository may be unreachable without a gap in the archive, whatever the flags say about history.
 const OUTAGE: Duration = Duration::from_secs(3600);
@@ -38,12 +39,12 @@ impl Settings {
     ///
     /// # Errors
     /// An invalid URL, interval, schedule or retention rule.
-    pub fn parse(mut urls: Vec<String>, flags: &Flags<'_>) -> Result<Option<Self>, String> {
+    pub fn parse(mut urls: Vec<String>, flags: &Flags<'_>) -> Result<Option<Self>, SettingsError> {
         let keep = flags.keep.parse().map_err(|error| format!("--backup-keep: {error}"))?;
         for url in &mut urls {
             *url = with_options(url, "encrypt-to", flags.encrypt_to)
                 .map_err(|error| format!("--backup-encrypt-to: {error}"))?;
-            Repository::check_url(url).map_err(|error| format!("--backup-repo: {error}"))?;
+            check_repository(url).map_err(|error| error.within("--backup-repo"))?;
         }
         if flags.interval.is_zero() {
             return Err("--backup-interval must be >0".into());
@@ -62,6 +63,17 @@ impl Settings {
     pub fn history_keep(&self) -> Duration {
         if self.rpo.is_zero() { Duration::ZERO } else { OUTAGE.max(2 * self.rpo) }
     }
+}
+
+/// Checks the URL of a repository, and the files of keys and credentials that it needs.
+pub(super) fn check_repository(url: &str) -> Result<(), SettingsError> {
+    Repository::check_url(url).map_err(|error| {
+        let text = error.to_string();
+        // A repository's error keeps only the text of its cause. This is how the standard library ends an error of the
+        // operating system.
+        let system = text.contains("(os error ").then_some(std::io::ErrorKind::Other);
+        SettingsError { text, system }
+    })
 }
 
 #[cfg(test)]
@@ -101,7 +113,7 @@ mod tests {
             ),
         ] {
             let error = parse(urls, flags).expect_err("wrong");
-            assert!(error.starts_with(expected), "{error}");
+            assert!(error.text.starts_with(expected), "{error}");
         }
     }
 }

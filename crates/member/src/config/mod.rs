@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use dolmen_api::SignedTokens;
 use dolmen_dial::urls::{RESOLVE_TIMEOUT, compare_within};
+use dolmen_flags::SettingsError;
 use dolmen_flags::values::Values;
 use dolmen_net::{TlsInfo, TlsVersion};
 use dolmen_types::url::Url;
@@ -215,7 +216,7 @@ impl Config {
     ///
     /// # Errors
     /// etcd's message for the first error.
-    pub fn new(values: &Values) -> Result<Self, String> {
+    pub fn new(values: &Values) -> Result<Self, SettingsError> {
         let listen_peer = listen_urls(values, "listen-peer-urls")?;
         let listen_client = listen_urls(values, "listen-client-urls")?;
         let listen_client_http = listen_urls(values, "listen-client-http-urls")?;
@@ -224,7 +225,8 @@ impl Config {
             if listen_client.contains(url) {
                 return Err(format!(
                     "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
-                ));
+                )
+                .into());
             }
         }
         let name = values.text("name").to_owned();
@@ -241,12 +243,14 @@ impl Config {
             [("initial-advertise-peer-urls", &advertise_peer), ("advertise-client-urls", &advertise_client)]
         {
             if let Some(url) = urls.iter().find(|url| url.host_port().is_some_and(|(host, _)| host.is_empty())) {
-                return Err(format!("--{flag} {url:?} must be \"host:port\" (unexpected empty host ({url}))"));
+                return Err(format!("--{flag} {url:?} must be \"host:port\" (unexpected empty host ({url}))").into());
             }
         }
         for flag in ["backup-rpo", "history-keep", "scrub-interval"] {
             if values.duration(flag) < 0 {
-                return Err(format!("--{flag} must not be negative (set to {}); 0 switches it off", values.text(flag)));
+                return Err(
+                    format!("--{flag} must not be negative (set to {}); 0 switches it off", values.text(flag)).into()
+                );
             }
         }
         let heartbeat = values.unsigned("heartbeat-interval");
@@ -347,7 +351,7 @@ impl Config {
             compact_hash_check_time: match values.duration("compact-hash-check-time") {
                 given @ ..=0 => {
                     let given = dolmen_cli::golang::format_duration(given);
-                    return Err(format!("--compact-hash-check-time must be >0 (set to {given})"));
+                    return Err(format!("--compact-hash-check-time must be >0 (set to {given})").into());
                 }
                 given => nanos(given),
             },
@@ -610,7 +614,7 @@ mod tests {
 
     fn config(arguments: &[&str]) -> Result<Config, String> {
         let values = Values::of_arguments(arguments.iter().map(ToString::to_string)).map_err(|e| e.to_string())?;
-        Config::new(&values)
+        Ok(Config::new(&values)?)
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! The flag `--restore-from`.
 
-use dolmen_backup::{LATEST, Repository, Token, Wanted, take_option};
+use dolmen_backup::{LATEST, Token, Wanted, take_option};
 use dolmen_cli::moment::{Moment, MomentError};
+use dolmen_flags::SettingsError;
 use jiff::ZonedDateTime;
 
 /// The prefix of a base backup's id or label in the option `to`.
@@ -27,14 +28,14 @@ impl RestoreFrom {
     ///
     /// # Errors
     /// A description of the problem.
-    pub fn parse(text: &str) -> Result<Option<Self>, String> {
+    pub fn parse(text: &str) -> Result<Option<Self>, SettingsError> {
         if text.is_empty() {
             return Ok(None);
         }
         let (url, to) = take_option(text, "to");
         let (url, timeline) = take_option(&url, "timeline");
         let (url, practice) = take_option(&url, "practice");
-        Repository::check_url(&url).map_err(|error| format!("--restore-from: {error}"))?;
+        super::backup::check_repository(&url).map_err(|error| error.within("--restore-from"))?;
         let is_practice = practice.map_or(Ok(false), |text| text.parse());
         let is_practice = is_practice.map_err(|_| "--restore-from: practice must be true or false".to_owned())?;
         let words = to.unwrap_or_else(|| LATEST.to_owned());
@@ -52,7 +53,7 @@ impl RestoreFrom {
                 let invalid = |error| format!("--restore-from: invalid time {word:?}: {error}");
                 match Moment::parse(word, &ZonedDateTime::now()) {
                     Ok(moment) => Ok(Wanted::from(Some(moment))),
-                    Err(error @ (MomentError::Syntax | MomentError::Age(_))) => return Err(invalid(error)),
+                    Err(error @ (MomentError::Syntax | MomentError::Age(_))) => return Err(invalid(error).into()),
                     Err(error) => Err(invalid(error)),
                 }
             }

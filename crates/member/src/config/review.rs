@@ -20,7 +20,7 @@ pub fn file(path: &str) -> Result<FlagReview, String> {
     let mut review = FlagReview { file: path.to_owned(), ..FlagReview::default() };
     let values = match manifest::read(path)? {
         Some(invocation) => of_manifest(invocation, &mut review),
-        None => dolmen_flags::file::read(path),
+        None => dolmen_flags::file::read(path).map_err(String::from),
     };
     let refusal = match values {
         Ok(values) => {
@@ -71,7 +71,7 @@ fn of_manifest(invocation: Invocation, review: &mut FlagReview) -> Result<Values
 /// Why the server would not start. The TLS files are loaded even if other settings are refused.
 fn problems(values: &Values, review: &mut FlagReview) -> Vec<String> {
     let mut problems = Vec::new();
-    let (client, peer) = match super::log_config(values).and_then(|_| Config::new(values)) {
+    let (client, peer) = match super::log_config(values).and_then(|_| Ok(Config::new(values)?)) {
         Ok(config) => (Ok(config.client_tls), Ok(config.peer_tls)),
         Err(why) => {
             problems.push(why);

@@ -192,7 +192,7 @@ mod tests {
             "--statefulset-peer-url=https://db-{ordinal}.db:2380",
             "--listen-peer-urls=https://0.0.0.0:2380",
         ];
-        Config::new(&Values::of_arguments(base.iter().chain(more).map(ToString::to_string)).expect("known flags"))
+        Ok(Config::new(&Values::of_arguments(base.iter().chain(more).map(ToString::to_string)).expect("known flags"))?)
     }
 
     #[test]

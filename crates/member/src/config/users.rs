@@ -6,6 +6,7 @@ use std::path::Path;
 
 use dolmen_admin::leftovers::is_leftover;
 use dolmen_auth::{MAX_PASSWORD_BYTES, ROOT};
+use dolmen_flags::SettingsError;
 use dolmen_flags::values::Values;
 
 /// The ending of the file that limits a user to a prefix.
@@ -40,11 +41,11 @@ pub struct Folder {
 ///
 /// # Errors
 /// A file cannot be read or used, or there is none for root.
-pub fn read(dir: &str) -> Result<Folder, String> {
+pub fn read(dir: &str) -> Result<Folder, SettingsError> {
     if dir.is_empty() {
         return Ok(Folder::default());
     }
-    read_folder(Path::new(dir)).map_err(|error| format!("--initial-users {dir}: {error}"))
+    read_folder(Path::new(dir)).map_err(|error| error.within(&format!("--initial-users {dir}")))
 }
 
 /// Whether `--initial-users-sync` is set.
@@ -58,10 +59,11 @@ pub fn is_synced(values: &Values) -> Result<bool, String> {
     }
 }
 
-fn read_folder(dir: &Path) -> Result<Folder, String> {
+fn read_folder(dir: &Path) -> Result<Folder, SettingsError> {
+    let unreadable = |error: std::io::Error| SettingsError::of_io(error.to_string(), &error);
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(|error| error.to_string())? {
-        let name = entry.map_err(|error| error.to_string())?.file_name();
+    for entry in std::fs::read_dir(dir).map_err(unreadable)? {
+        let name = entry.map_err(unreadable)?.file_name();
         names.push(name.into_string().map_err(|name| format!("the name {name:?} is not UTF-8"))?);
     }
     names.retain(|name| !name.starts_with('.'));
@@ -80,24 +82,25 @@ fn read_folder(dir: &Path) -> Result<Folder, String> {
     let mut read = |name: &str| text(dir, name).inspect(|text| warnings.extend(invisible_characters(name, text)));
     let (prefixes, names): (Vec<String>, Vec<String>) = names.into_iter().partition(|name| name.ends_with(PREFIX));
     if !names.iter().any(|name| name == ROOT) {
-        return Err(format!("there is no file {ROOT:?} with the password of that user"));
+        return Err(format!("there is no file {ROOT:?} with the password of that user").into());
     }
     let limits = |file: &&String| names.iter().any(|name| name != ROOT && **file == format!("{name}{PREFIX}"));
     if let Some(file) = prefixes.iter().find(|file| !limits(file)) {
         return Err(format!(
             "{file:?} limits nobody: a prefix file needs its user's password file, and {ROOT} cannot have a prefix"
-        ));
+        )
+        .into());
     }
     let user = |name: &String| {
         let password = read(name)?;
         if password.len() > MAX_PASSWORD_BYTES {
-            return Err(format!("the password in {name:?} is longer than {MAX_PASSWORD_BYTES} bytes"));
+            return Err(format!("the password in {name:?} is longer than {MAX_PASSWORD_BYTES} bytes").into());
         }
         let file = format!("{name}{PREFIX}");
         let prefix = if prefixes.contains(&file) { read(&file)? } else { String::new() };
         Ok(User { name: name.clone(), password, prefix })
     };
-    Ok(Folder { users: names.iter().map(user).collect::<Result<_, _>>()?, warnings })
+    Ok(Folder { users: names.iter().map(user).collect::<Result<_, SettingsError>>()?, warnings })
 }
 
 /// Warns about invisible characters. They are not removed, because clients may be using the password with them.
@@ -114,14 +117,15 @@ fn invisible_characters(name: &str, text: &str) -> Option<String> {
     (!found.is_empty()).then(|| format!("{name:?} has {}; that is part of the {what}", found.join(" and ")))
 }
 
-fn text(dir: &Path, name: &str) -> Result<String, String> {
+fn text(dir: &Path, name: &str) -> Result<String, SettingsError> {
     let mut text = String::new();
     let read = std::fs::File::open(dir.join(name)).and_then(|file| file.take(MAX_BYTES + 1).read_to_string(&mut text));
-    if read.map_err(|error| format!("cannot read {name:?}: {error}"))? as u64 > MAX_BYTES {
-        return Err(format!("{name:?} is longer than {MAX_BYTES} bytes"));
+    if read.map_err(|error| SettingsError::of_io(format!("cannot read {name:?}: {error}"), &error))? as u64 > MAX_BYTES
+    {
+        return Err(format!("{name:?} is longer than {MAX_BYTES} bytes").into());
     }
     match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(format!("{name:?} is empty")),
+        "" => Err(format!("{name:?} is empty").into()),
         text => Ok(text.to_owned()),
     }
 }
@@ -133,7 +137,7 @@ mod tests {
     fn users(files: &[(&str, &str)]) -> Result<Folder, String> {
         let dir = tempfile::tempdir().expect("a folder");
         files.iter().for_each(|(name, text)| std::fs::write(dir.path().join(name), text).expect("writes"));
-        read_folder(dir.path())
+        Ok(read_folder(dir.path())?)
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use dolmen_api::prometheus::Type;
 use dolmen_api::{AuditLog, ExtraMetrics};
 use dolmen_cli::escape;
+use dolmen_flags::SettingsError;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::Level;
@@ -41,11 +42,12 @@ struct Stats {
 }
 
 impl AuditOutput {
-    pub(super) fn open(output: &str, rotation: Option<&Rotation>) -> Result<Arc<Self>, String> {
-        let sink = open_sink(output, rotation).map_err(|error| format!("--audit-log: {error}"))?;
+    pub(super) fn open(output: &str, rotation: Option<&Rotation>) -> Result<Arc<Self>, SettingsError> {
+        let sink = open_sink(output, rotation).map_err(|error| error.within("--audit-log"))?;
         let (output, rotation, stats) = (output.to_owned(), rotation.cloned(), Arc::<Stats>::default());
         let mut writer = Writer { sink, output, rotation, stats: stats.clone(), unreported: 0, is_failing: false };
-        let no_thread = |error: std::io::Error| format!("cannot start the audit log: {error}");
+        let no_thread =
+            |error: std::io::Error| SettingsError::of_io(format!("cannot start the audit log: {error}"), &error);
         let audit = Arc::new(Self { queue: LogQueue::start(move |item| writer.take(item)).map_err(no_thread)?, stats });
         let monitored = audit.clone();
         std::thread::Builder::new()
@@ -90,13 +92,13 @@ impl AuditOutput {
 }
 
 /// Like [`Sink::open`], but does not wait for the reader of a named pipe.
-fn open_sink(output: &str, rotation: Option<&Rotation>) -> Result<Sink, String> {
+fn open_sink(output: &str, rotation: Option<&Rotation>) -> Result<Sink, SettingsError> {
     let is_pipe = fs::metadata(output).is_ok_and(|file| file.file_type().is_fifo());
     // This test descriptor stays open until the sink has opened the pipe. Otherwise the pipe's reader would see the end
     // of the file.
     let probe = is_pipe.then(|| File::options().write(true).custom_flags(libc::O_NONBLOCK).open(output));
     if matches!(&probe, Some(Err(error)) if error.raw_os_error() == Some(libc::ENXIO)) {
-        return Err(format!("the named pipe {output:?} has no reader; start the reader first"));
+        return Err(format!("the named pipe {output:?} has no reader; start the reader first").into());
     }
     Sink::open(output, rotation)
 }
@@ -163,7 +165,7 @@ impl Writer {
                 true
             }
             Err(error) => {
-                *self.stats.error.lock() = Some(error);
+                *self.stats.error.lock() = Some(error.text);
                 open.nlink() > 0
             }
         }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dolmen_cli::{escape, stdio};
+use dolmen_flags::SettingsError;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::callsite::Identifier;
@@ -57,7 +58,7 @@ impl Default for LogConfig {
 ///
 /// # Errors
 /// A log file cannot be opened.
-pub fn init(config: &LogConfig) -> Result<(), String> {
+pub fn init(config: &LogConfig) -> Result<(), SettingsError> {
     let mut sinks = Vec::new();
     if !config.outputs.iter().any(|output| output == "/dev/null") {
         for output in &config.outputs {
@@ -67,7 +68,9 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
     let audit = config.audit.as_ref().map(|output| AuditOutput::open(output, config.rotation.as_ref())).transpose()?;
     let format: Format = if config.json { json_line } else { console_line };
     let outputs = sinks.into_iter().map(|mut sink| LogQueue::start(move |item| sink.write(item, format)));
-    let outputs = outputs.collect::<Result<_, _>>().map_err(|error| format!("cannot start the log: {error}"))?;
+    let outputs = outputs
+        .collect::<Result<_, _>>()
+        .map_err(|error| SettingsError::of_io(format!("cannot start the log: {error}"), &error))?;
     let logger = Logger { level: config.level, format, written: Mutex::default(), outputs, audit };
     // In tests, several servers in one process share the first one's log.
     let _already = tracing::subscriber::set_global_default(logger);
@@ -101,12 +104,13 @@ enum Sink {
 }
 
 impl Sink {
-    fn open(output: &str, rotation: Option<&Rotation>) -> Result<Self, String> {
+    fn open(output: &str, rotation: Option<&Rotation>) -> Result<Self, SettingsError> {
         Ok(match output {
             "default" | "stderr" => Self::Stream(duplicate(&std::io::stderr())?),
             "stdout" => Self::Stream(duplicate(&std::io::stdout())?),
             "systemd/journal" => {
-                let journal = journal().map_err(|error| format!("cannot use the journal: {error}"))?;
+                let journal = journal()
+                    .map_err(|error| SettingsError::of_io(format!("cannot use the journal: {error}"), &error))?;
                 Self::Journal(journal, duplicate(&std::io::stderr())?)
             }
             path => {
@@ -114,7 +118,9 @@ impl Sink {
                     Some(rotation) => RotatingFile::open(Path::new(path), rotation.clone()).map(Self::Rotating),
                     None => crate::logging::files::append(Path::new(path)).map(Self::File),
                 };
-                opened.map_err(|error| format!("cannot open log output {path:?}: {error}"))?
+                opened.map_err(|error| {
+                    SettingsError::of_io(format!("cannot open log output {path:?}: {error}"), &error)
+                })?
             }
         })
     }
@@ -156,8 +162,11 @@ type Format = fn(Level, String, Fields) -> String;
 type Stream = stdio::Output<File>;
 
 /// Duplicates stdout or stderr, which avoids their buffer and lock.
-fn duplicate(stream: &impl AsFd) -> Result<Stream, String> {
-    let file = stream.as_fd().try_clone_to_owned().map_err(|error| format!("cannot open log output: {error}"))?;
+fn duplicate(stream: &impl AsFd) -> Result<Stream, SettingsError> {
+    let file = stream
+        .as_fd()
+        .try_clone_to_owned()
+        .map_err(|error| SettingsError::of_io(format!("cannot open log output: {error}"), &error))?;
     Ok(stdio::Output(file.into()))
 }
 

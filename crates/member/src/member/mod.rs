@@ -92,7 +92,7 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
 
     data_dir::prepare(&*disk, &config.data_dir)?;
     statefulset::peer_ca::prepare(&config)?;
-    let mut ports = Ports::open(&config).map_err(|text| other_etcd::cannot_listen(text, &layout))?;
+    let mut ports = Ports::open(&config).map_err(|error| other_etcd::cannot_listen(error, &layout))?;
     let mut registration = shadow::registration::listen(&config, &mut ports);
     let Ports { peer, client: clients, secrets, connection_limits } = ports;
     // Probes must see a live member while it waits for the others, or an orchestrator may kill it.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use dolmen_node::Layout;
 
 use crate::config::Config;
+use crate::ports::PortError;
 use crate::process::failure::Failure;
 use crate::process::systemd;
 
@@ -42,9 +43,9 @@ pub fn check_founding(config: &Config) -> Result<(), Failure> {
 
 /// The failure to open the ports. A member that has never run must not keep retrying: it would take the port as soon as
 /// the process that holds it restarts.
-pub fn cannot_listen(text: String, layout: &Layout) -> Failure {
-    let is_final = text.contains("address already in use") && !layout.store().exists();
-    let failure = Failure::of_ports(text);
+pub fn cannot_listen(error: PortError, layout: &Layout) -> Failure {
+    let is_final = error.is_taken && !layout.store().exists();
+    let failure = Failure::of_ports(error.text);
     if is_final { Failure { code: systemd::exit_code_for_settings(), ..failure } } else { failure }
 }
 

@@ -241,7 +241,7 @@ fn listeners(call: &Call) -> Result<Vec<Listener>, String> {
         }
         let plain = !url.scheme.is_tls();
         Ok(Listener {
-            socket: bind(&url, false)?,
+            socket: bind(&url, false).map_err(|error| error.text)?,
             mode,
             plain,
             tls: tls.clone().filter(|_| !plain),

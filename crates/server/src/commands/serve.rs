@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use dolmen_cli::{complain, print};
+use dolmen_flags::SettingsError;
 use dolmen_flags::help;
 use dolmen_flags::values::{FlagError, Values};
 use dolmen_member::config::{self, Config};
@@ -32,16 +33,15 @@ pub fn main(arguments: Vec<String>) -> ExitCode {
     if let Err(error) = dolmen_cli::words::require_utf8(&words.iter().cloned().chain(variables).collect::<Vec<_>>()) {
         return refuse(&FlagError::Invalid(error.to_string()));
     }
-    let complete = match values.config_file(&environment) {
-        Some(path) => dolmen_flags::file::read(&path)
-            .map(|read| values.replace_by_file(read, &environment))
-            .map_err(FlagError::Invalid),
-        None => values.add_environment(&environment),
-    };
-    if let Err(error) = complete {
+    if let Some(path) = values.config_file(&environment) {
+        match dolmen_flags::file::read(&path) {
+            Ok(read) => values.replace_by_file(read, &environment),
+            Err(error) => return refuse_before_logging(&error),
+        }
+    } else if let Err(error) = values.add_environment(&environment) {
         return refuse(&error);
     }
-    let logging = config::log_config(&values).and_then(|log| logging::init(&log));
+    let logging = config::log_config(&values).map_err(SettingsError::from).and_then(|log| logging::init(&log));
     if let Err(error) = logging {
         complain(format!("{error}\n"));
         return wrong_settings(&error);
@@ -53,9 +53,9 @@ pub fn main(arguments: Vec<String>) -> ExitCode {
         Err(error) => {
             // A warning, as in etcd; but if only errors are logged, the reason must still be visible.
             if tracing::enabled!(tracing::Level::WARN) {
-                tracing::warn!(error, "failed to verify flags");
+                tracing::warn!(error = error.text, "failed to verify flags");
             } else {
-                tracing::error!(error, "failed to verify flags");
+                tracing::error!(error = error.text, "failed to verify flags");
             }
             wrong_settings(&error)
         }
@@ -63,9 +63,15 @@ pub fn main(arguments: Vec<String>) -> ExitCode {
 }
 
 /// An unreadable file may still be written or mounted later, so only other errors tell systemd to stop restarting.
-fn wrong_settings(error: &str) -> ExitCode {
-    let is_of_file = ["(os error ", "no such file", "permission denied"].iter().any(|cause| error.contains(cause));
-    if is_of_file { ExitCode::FAILURE } else { systemd::exit_code_for_settings().into() }
+fn wrong_settings(error: &SettingsError) -> ExitCode {
+    if error.system.is_some() { ExitCode::FAILURE } else { systemd::exit_code_for_settings().into() }
+}
+
+/// For an error that is found before the settings of the log are known.
+fn refuse_before_logging(error: &SettingsError) -> ExitCode {
+    let _ = logging::init(&LogConfig::default());
+    tracing::warn!(error = error.text, "failed to verify flags");
+    wrong_settings(error)
 }
 
 fn refuse(error: &FlagError) -> ExitCode {
@@ -83,10 +89,6 @@ fn refuse(error: &FlagError) -> ExitCode {
             tracing::error!(environment_variable = variable, "{error}");
             systemd::exit_code_for_settings().into()
         }
-        FlagError::Invalid(text) => {
-            let _ = logging::init(&LogConfig::default());
-            tracing::warn!(error = text, "failed to verify flags");
-            wrong_settings(text)
-        }
+        FlagError::Invalid(text) => refuse_before_logging(&text.as_str().into()),
     }
 }

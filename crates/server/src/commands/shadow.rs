@@ -75,7 +75,8 @@ fn run(call: &Call) -> Result<(), Failure> {
         return Err(Failure::bad_args("--compare-interval must be positive"));
     }
     // Logging is initialized first; otherwise reading the options would install etcdctl's logger.
-    config::log_config(&values).and_then(|log| logging::init(&log)).map_err(Failure::bad_args)?;
+    let log = config::log_config(&values).map_err(Failure::bad_args)?;
+    logging::init(&log).map_err(Failure::bad_args)?;
     values.log();
     let options = match peer_url {
         Some(_) => connect::block_on(Options::read(call))?,

@@ -47,6 +47,7 @@ mod thinning;
 mod timelines;
 mod tools;
 mod undo;
+mod unit_exit_codes;
 mod up;
 mod values;
 mod wire;
