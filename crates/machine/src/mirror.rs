@@ -3,11 +3,14 @@
 use bytes::Bytes;
 use dolmen_env::Mono;
 use dolmen_mvcc::{Change, Missed};
+use dolmen_proto::dolmen::MISSED_BY_SHADOW;
+use dolmen_proto::dolmen::v1::Author;
 use dolmen_proto::etcdserverpb::{InternalMirrorRequest, MirrorUsers};
 use dolmen_proto::mvccpb::Event;
 use dolmen_proto::mvccpb::event::EventType;
 use dolmen_revlog::{Table, TableOp, Tables};
 use dolmen_types::LeaseId;
+use prost::Message;
 
 use crate::{ApplyError, Machine, Response, users};
 
@@ -17,8 +20,6 @@ pub(crate) const MISSED: &str = "dolmenMissed1";
 const MAX_MISSED: usize = 1000;
 /// The TTL assumed for a lease that a mirrored key refers to, until etcd reports the real one.
 const ASSUMED_TTL_SECONDS: i64 = 3600;
-/// The encoded `Author` of the revisions that the shadow has missed. Only its `cause` is set.
-const MISSED_AUTHOR: &[u8] = b"\x22\x14missed by the shadow";
 
 pub(crate) fn load(tables: &Tables) -> Vec<Missed> {
     let row = tables.get(Table::Meta, MISSED.as_bytes()).cloned().unwrap_or_default();
@@ -112,7 +113,8 @@ impl Machine {
             all[0].before = all.remove(1).before;
         }
         if all.len() > 1 {
-            self.authors.record(current + 1, MISSED_AUTHOR, &mut self.ops);
+            let author = Author { cause: MISSED_BY_SHADOW.into(), ..Author::default() };
+            self.authors.record(current + 1, &author.encode_to_vec(), &mut self.ops);
             self.clock.note(&self.times, current + 1, 0, &mut self.ops);
         }
         let row: Bytes = all.iter().flat_map(|it| [it.after, it.before]).flat_map(i64::to_be_bytes).collect();

@@ -36,6 +36,9 @@ pub mod dolmen {
     /// The status message of a member without a backup repository. As with etcd's errors, the whole message identifies the
     /// error, and is the same in every release.
     pub const NO_REPOSITORY: &str = "etcdserver: this member has no backup repository: start it with --backup-repo";
+
+    /// The `cause` of the author of the revisions that a shadow has missed. It is stored, and the same in every release.
+    pub const MISSED_BY_SHADOW: &str = "missed by the shadow";
 }
 
 pub mod grpc {

@@ -12,6 +12,9 @@ use serde_json::Value;
 
 use super::ANSWER_TIMEOUT;
 
+/// etcd's peer protocol has no code for this error: its text is the protocol.
+const FUTURE_REVISION: &str = "mvcc: required revision is a future revision";
+
 /// A member and its peer URLs.
 pub type Other = (MemberId, Vec<String>);
 
@@ -53,7 +56,24 @@ pub async fn get(client: &PeerClient, others: &[Other], path: &'static str) -> V
     asked.await.into_iter().map(|(id, word)| (id, word.unwrap_or(PeerReply::Nothing))).collect()
 }
 
-/// Requests `HashKV` at `revision` from `others`, as etcd does. The error is the reason why there is none.
+/// Why a member gave no hash.
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
+pub enum NoHash {
+    /// It has not reached the revision.
+    #[error("{FUTURE_REVISION}")]
+    Behind,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl NoHash {
+    fn of_response(body: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(body).trim().to_owned();
+        if text.ends_with(FUTURE_REVISION) { Self::Behind } else { Self::Other(text) }
+    }
+}
+
+/// Requests `HashKV` at `revision` from `others`, as etcd does.
 ///
 /// `work`: for how long they are expected to hash, which grows with the store. They get twice that, on top of the usual limit.
 pub async fn hashes(
@@ -62,11 +82,11 @@ pub async fn hashes(
     others: &[Other],
     revision: i64,
     work: Duration,
-) -> Vec<(MemberId, Result<HashKv, String>)> {
+) -> Vec<(MemberId, Result<HashKv, NoHash>)> {
     let limit = ANSWER_TIMEOUT + 2 * work;
     let asked =
         ask(client, others, move |client, urls| async move { hash(&client, cluster, &urls, revision, limit).await });
-    let unasked = || Err("not asked".to_owned());
+    let unasked = || Err(NoHash::Other("not asked".to_owned()));
     asked.await.into_iter().map(|(id, answer)| (id, answer.unwrap_or_else(unasked))).collect()
 }
 
@@ -92,17 +112,17 @@ async fn hash(
     urls: &[String],
     revision: i64,
     limit: Duration,
-) -> Result<HashKv, String> {
-    let mut reason = "no peer URL".to_owned();
+) -> Result<HashKv, NoHash> {
+    let mut reason = NoHash::Other("no peer URL".to_owned());
     for text in urls {
         let Ok(url) = PeerUrl::parse(text) else { continue };
         reason = match client.get_hashkv(&url, cluster, revision, limit).await {
             Ok(answer) if answer.status == 200 => match parse(&answer.body) {
                 Some(hash) => return Ok(hash),
-                None => format!("{text} did not return a hash"),
+                None => NoHash::Other(format!("{text} did not return a hash")),
             },
-            Ok(answer) => String::from_utf8_lossy(&answer.body).trim().to_owned(),
-            Err(error) => error.to_string(),
+            Ok(answer) => NoHash::of_response(&answer.body),
+            Err(error) => NoHash::Other(error.to_string()),
         };
     }
     Err(reason)
@@ -138,6 +158,12 @@ mod tests {
         let client = PeerClient::new(None, ANSWER_TIMEOUT, None);
         let (answers, _open) = tokio::join!(hashes(&client, 1, &others, 9, Duration::from_secs(30)), slow);
         assert_eq!(answers[0].1.as_ref().map(|theirs| theirs.hash), Ok(7));
+    }
+
+    #[test]
+    fn only_etcds_error_for_a_future_revision_means_that_a_member_is_behind() {
+        assert_eq!(NoHash::of_response(b"mvcc: required revision is a future revision\n"), NoHash::Behind);
+        assert_ne!(NoHash::of_response(b"mvcc: required revision has been compacted\n"), NoHash::Behind);
     }
 
     #[test]

@@ -32,6 +32,7 @@ use dolmen_types::{Index, MemberId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Services;
+use crate::peers::requests::NoHash;
 use crate::peers::requests::PeerReply;
 
 /// Pause between two comparisons.
@@ -161,9 +162,7 @@ impl Hashes {
         self.due = now + HASH_SHARE * round;
         let mut own = own?;
         let mut answers = services.hashes_of_others(own.hash_revision, round).await;
-        let is_behind =
-            |answer: &Result<HashKv, String>| answer.as_ref().is_err_and(|why| why.contains("future revision"));
-        if 2 * answers.iter().filter(|(_, answer)| is_behind(answer)).count() > answers.len() {
+        if 2 * answers.iter().filter(|(_, answer)| *answer == Err(NoHash::Behind)).count() > answers.len() {
             // If this member's data is ahead, they may never reach its revision. Compare at one that they have.
             self.due += 2 * HASH_SHARE * round;
             let newest = services.hashes_of_others(0, round).await;

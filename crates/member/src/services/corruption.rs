@@ -54,7 +54,7 @@ pub async fn check_at_start(
                 );
             }
             Err(error) => {
-                tracing::warn!(local_member_id, remote_peer_id, error, "cannot fetch hash from remote peer");
+                tracing::warn!(local_member_id, remote_peer_id, %error, "cannot fetch hash from remote peer");
             }
         }
     }
@@ -209,8 +209,8 @@ enum Compared {
     Differ(Vec<Option<MemberId>>),
 }
 
-fn compare(own: MemberId, hash: &HashKv, answers: &[(MemberId, Result<HashKv, String>)]) -> Compared {
-    let comparable = |answer: &Result<HashKv, String>| {
+fn compare(own: MemberId, hash: &HashKv, answers: &[(MemberId, Result<HashKv, requests::NoHash>)]) -> Compared {
+    let comparable = |answer: &Result<HashKv, requests::NoHash>| {
         answer.as_ref().ok().filter(|theirs| theirs.compact_revision == hash.compact_revision).map(|theirs| theirs.hash)
     };
     let mut by_hash = BTreeMap::from([(hash.hash, vec![own])]);
@@ -294,7 +294,8 @@ mod tests {
     fn a_compaction_is_judged_by_the_majority_of_all_members() {
         let own = at(10, 5, 7);
         let judge = |answers: &[(u64, Option<HashKv>)]| {
-            let answers: Vec<_> = answers.iter().map(|(id, hash)| (named(*id), hash.ok_or_else(String::new))).collect();
+            let answers: Vec<_> =
+                answers.iter().map(|(id, hash)| (named(*id), hash.ok_or(requests::NoHash::Behind))).collect();
             compare(named(1), &own, &answers)
         };
         let (same, other, third) = (Some(own), Some(at(10, 5, 8)), Some(at(10, 5, 9)));

@@ -254,7 +254,11 @@ impl Services {
     }
 
     /// Requests `HashKV` at a revision from all other members: see [`requests::hashes`].
-    pub async fn hashes_of_others(&self, revision: i64, work: Duration) -> Vec<(MemberId, Result<HashKv, String>)> {
+    pub async fn hashes_of_others(
+        &self,
+        revision: i64,
+        work: Duration,
+    ) -> Vec<(MemberId, Result<HashKv, requests::NoHash>)> {
         requests::hashes(&self.client, self.node.status().cluster_id, &self.others(), revision, work).await
     }
 

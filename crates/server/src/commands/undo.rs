@@ -28,6 +28,7 @@ use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::past;
 use dolmen_ctl::process::{self, Stop};
 use dolmen_kubernetes::Layout;
+use dolmen_proto::dolmen::MISSED_BY_SHADOW;
 use dolmen_undo::driver::{Driver, Event, Finished};
 use dolmen_undo::journal::{Run, StoredRequest};
 use dolmen_undo::plan::Plan;
@@ -594,7 +595,7 @@ async fn cancel_deletion(
 async fn warn_of_missed(client: &Client, proposal: &Proposal) {
     let ids: Vec<i64> = proposal.deletions.iter().map(|it| it.id).collect();
     let authors = RevisionAuthors::read(client, ids.clone()).await.unwrap_or_default();
-    for id in ids.into_iter().filter(|id| authors.get(*id).is_some_and(|it| it.cause == "missed by the shadow")) {
+    for id in ids.into_iter().filter(|id| authors.get(*id).is_some_and(|it| it.cause == MISSED_BY_SHADOW)) {
         note(format!("warning: the shadow missed deletion {id}, so its keys may have changed after it last saw them"));
     }
 }
