@@ -5,6 +5,7 @@
 //!   here. `search.rs` knows the installers; `search/unit.rs`, `search/pod.rs` and `search/others.rs` read services,
 //!   static pods and processes.
 //! * [`shadow_record`] writes and checks the records by which a shadow is found.
+//! * [`start_failure`] names the reasons that a member logs when it cannot start.
 //! * [`processes`], [`sockets`], [`systemd`] and [`certificates`] are what the search shares with doctor.
 //!
 //! Which of them a command uses is decided in `crates/server/src/connect`.
@@ -28,6 +29,7 @@ mod search;
 pub mod setup;
 pub mod shadow_record;
 pub mod sockets;
+pub mod start_failure;
 pub mod systemd;
 
 pub use self::cluster::{Cluster, Connection};

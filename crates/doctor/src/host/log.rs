@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use dolmen_host::start_failure::Reason;
 use serde_json::Value;
 
 /// The fields of a structured log line whose values are appended to its message.
@@ -58,6 +59,8 @@ pub struct Record {
     pub time: Option<i64>,
     pub level: Level,
     pub text: String,
+    /// Why Dolmen cannot start. etcd, and Dolmen up to 0.4.0, log no reason.
+    pub reason: Option<Reason>,
 }
 
 impl Record {
@@ -68,7 +71,8 @@ impl Record {
             _ => (None, line),
         };
         let known = Self::of_json(line).or_else(|| Self::of_console(line)).or_else(|| Self::of_capnslog(line));
-        let mut record = known.unwrap_or_else(|| Record { time, level: Level::Unknown, text: line.to_owned() });
+        let mut record =
+            known.unwrap_or_else(|| Record { time, level: Level::Unknown, text: line.to_owned(), reason: None });
         // k3s logs fatal errors with `level=fatal`.
         if FATAL.iter().any(|pattern| record.text.starts_with(pattern)) || record.text.contains(" level=fatal ") {
             record.level = Level::Fatal;
@@ -102,7 +106,8 @@ impl Record {
             _ => Level::Info,
         };
         let details = DETAILS.iter().filter_map(|name| fields[name].as_str());
-        Record { time, level, text: [message].into_iter().chain(details).collect::<Vec<_>>().join(": ") }
+        let text = [message].into_iter().chain(details).collect::<Vec<_>>().join(": ");
+        Record { time, level, text, reason: Reason::parse(&fields["reason"]) }
     }
 
     /// Up to etcd 3.4: `2026-01-01 10:00:00.000000 C | etcdmain: message`, in local time.
@@ -117,7 +122,7 @@ impl Record {
             _ => Level::Info,
         };
         let text = text.split_once(": ").map_or(text, |(_package, text)| text);
-        Some(Record { time: Some(time.as_millisecond()), level, text: text.to_owned() })
+        Some(Record { time: Some(time.as_millisecond()), level, text: text.to_owned(), reason: None })
     }
 
     fn has(&self, patterns: &[&str]) -> bool {
@@ -191,13 +196,22 @@ impl Run {
 
     /// The error that ended the run. Only meaningful if the run has ended.
     pub fn fatal(&self) -> Option<String> {
+        self.fatal_record().map(Record::shown)
+    }
+
+    /// The reason that Dolmen gave with that error.
+    pub fn reason(&self) -> Option<Reason> {
+        self.fatal_record()?.reason
+    }
+
+    fn fatal_record(&self) -> Option<&Record> {
         // Errors during a shutdown are not its cause.
         let records = self.records.split(|record| record.has(&SIGNALED)).next()?;
         // Dolmen has no level above "error": it logs one, and exits.
         let last = records.iter().rfind(|record| record.level != Level::Unknown);
         let exited = !self.received_stop_signal() && !self.ended_with(&["code=killed", "timed out", "exit code 137"]);
         let final_error = last.filter(|last| last.level == Level::Error && exited);
-        records.iter().find(|record| record.level == Level::Fatal).or(final_error).map(Record::shown)
+        records.iter().find(|record| record.level == Level::Fatal).or(final_error)
     }
 
     pub fn last_line(&self) -> Option<String> {

@@ -66,25 +66,26 @@ pub fn run(config: Config) -> ExitCode {
 fn serve_timelines(config: &Config) -> Result<ExitCode, Failure> {
     loop {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| format!("cannot start the async runtime: {error}"))?;
+        let runtime =
+            runtime.map_err(|error| Failure::of_system(format!("cannot start the async runtime: {error}")))?;
         let shadow = Shadow::new(config).map_err(shadow::join::refused)?;
         // A failure is logged here, before dropping the runtime waits for its blocking tasks.
         let code = runtime.block_on(serve(config.clone(), shadow.clone())).unwrap_or_else(failed);
-        if !shadow.map_or(Ok(false), |shadow| shadow.set_aside())? {
+        if !shadow.map_or(Ok(false), |shadow| shadow.set_aside()).map_err(shadow::join::refused)? {
             return Ok(code);
         }
     }
 }
 
-fn failed(Failure { what, text, code }: Failure) -> ExitCode {
-    tracing::error!(error = text, "{what}");
+fn failed(Failure { reason, text, code }: Failure) -> ExitCode {
+    tracing::error!(error = text, reason = reason.name(), "{}", reason.message());
     code.into()
 }
 
 /// Goes through the stages of a member in order.
 async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, Failure> {
     // Installed first, so that a signal during the start is not lost.
-    let mut signals = Signals::take()?;
+    let mut signals = Signals::take().map_err(Failure::of_system)?;
     let disk: Arc<dyn Disk> = if config.unsafe_no_sync { Arc::new(Unsynced(RealDisk)) } else { Arc::new(RealDisk) };
     let layout = Layout::new(&config.data_dir, config.wal_dir.as_deref());
     let storage = Storage::new(disk, layout.clone());
@@ -97,15 +98,15 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<ExitCode, 
     let Ports { peer, client: clients, secrets, connection_limits } = ports;
     // Probes must see a live member while it waits for the others, or an orchestrator may kill it.
     let (metrics, clients) = clients.into_iter().partition(ClientPort::is_for_metrics);
-    let probes = ports::serve_early(metrics)?;
+    let probes = ports::serve_early(metrics).map_err(Failure::of_system)?;
     let startup = Startup {
         conditions: poll::WAITING.clone(),
         expects_users: !config.initial_users.is_empty(),
         checks_hosts: !config.host_whitelist.is_empty() && !config.host_whitelist.contains("*"),
     };
-    let clients = HeldPorts::new(clients, startup)?;
-    let startup_port =
-        StartupPort::listen(peer, MEMORY).map_err(|error| format!("cannot start the peer port: {error}"))?;
+    let clients = HeldPorts::new(clients, startup).map_err(Failure::of_system)?;
+    let startup_port = StartupPort::listen(peer, MEMORY)
+        .map_err(|error| Failure::of_system(format!("cannot start the peer port: {error}")))?;
     if let Some(shadow) = shadow {
         // Signals wait until the shadow knows whether etcd has added it as a member.
         let ended = async {
@@ -275,7 +276,9 @@ async fn start(
     if identity.initialized && config.gates.on("InitialCorruptCheck") {
         let (machine, ids) = (started.node.machine(), (identity.cluster_id, identity.member_id));
         let others = requests::of(machine.membership(), identity.member_id);
-        corruption::check_at_start(&client, ids, &others, machine.store().reader()).await?;
+        corruption::check_at_start(&client, ids, &others, machine.store().reader())
+            .await
+            .map_err(Failure::of_bootstrap)?;
     }
     if config.gates.on("CompactHashCheck")
         && let Some(hash) = started.node.machine().store().last_compaction()
@@ -284,7 +287,7 @@ async fn start(
         tokio::task::spawn_blocking(|| hash.run());
     }
     let transport = Transport::new(wiring::transport_config(config, layout, &identity, peer_client.clone()))
-        .map_err(|error| format!("cannot start the peer port: {error}"))?;
+        .map_err(|error| Failure::of_system(format!("cannot start the peer port: {error}")))?;
     transport.set_peers(identity.peers, Vec::new());
     let (runtimes, mut sinks) = Runtimes::new(config.client_threads);
     let mailbox = Mailbox::new(sinks.len() as u16);
@@ -293,10 +296,10 @@ async fn start(
     let disk_probe = services::disk::prepare(storage, started.node.shared());
     storage.set_waits_for_space(true);
     let running = dolmen_node::spawn(started, disk.clone(), transport.clone(), transport.receiver(), sinks, MEMORY)
-        .map_err(|error| format!("cannot start the node's threads: {error}"))?;
+        .map_err(|error| Failure::of_system(format!("cannot start the node's threads: {error}")))?;
     let node = running.handle().clone();
     let traces = match &config.tracing {
-        Some(tracing) => Some(Traces::start(tracing).await?),
+        Some(tracing) => Some(Traces::start(tracing).await.map_err(Failure::of_system)?),
         None => None,
     };
     let upstream = shadow.clone().and_then(|shadow| shadow.upstream(node.clone()));
@@ -307,7 +310,7 @@ async fn start(
     let unapplied_users = user_sync::Unapplied::default();
     options.extra_metrics.push(unapplied_users.family());
     let edge = dolmen_api::serve(runtimes, Vec::new(), options)
-        .map_err(|error| format!("cannot start the client port: {error}"))?;
+        .map_err(|error| Failure::of_system(format!("cannot start the client port: {error}")))?;
     let auth = Arc::new(PeerAuth::new(identity.member_id));
     let peer_port = PeerPort {
         edge: edge.peer_http(),
@@ -321,7 +324,7 @@ async fn start(
     };
     transport
         .start(startup_port, Arc::new(node.clone()), Arc::new(peer_port))
-        .map_err(|error| format!("cannot start the peer port: {error}"))?;
+        .map_err(|error| Failure::of_system(format!("cannot start the peer port: {error}")))?;
 
     tokio::spawn(dolmen_api::give_back(MEMORY));
     if config.election_tick_advance && identity.initialized {
@@ -339,7 +342,7 @@ async fn start(
     );
     user_sync::start(config, services.clone(), unapplied_users);
     tokio::spawn(services::disk::run(disk_probe.clone(), services.clone(), edge.suspension(), transport.clone()));
-    let ended = node_exit::watch(running, disk_probe).map_err(|error| error.to_string())?;
+    let ended = node_exit::watch(running, disk_probe).map_err(|error| Failure::of_system(error.to_string()))?;
     Ok(Parts { node, edge, transport, traces, backups, services, storage: storage.clone(), pod, shadow, ended })
 }
 

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use dolmen_datadir::ImportError;
+use dolmen_host::start_failure::Reason;
 use dolmen_node::StartError;
 use dolmen_types::error_chain;
 use dolmen_wal::WalError;
@@ -15,16 +16,9 @@ pub const EXIT_DATA: u8 = 65;
 /// The log message and exit code for a failed start.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What failed; the message of the log line.
-    pub what: &'static str,
+    pub reason: Reason,
     pub text: String,
     pub code: u8,
-}
-
-impl From<String> for Failure {
-    fn from(text: String) -> Self {
-        Self { what: "discovery failed", text, code: 1 }
-    }
 }
 
 impl From<StartError> for Failure {
@@ -36,7 +30,11 @@ impl From<StartError> for Failure {
                 | StartError::OlderLog { .. }
                 | StartError::Machine(_)
         );
-        Self { what: "cannot start on the data directory", text: explained(&error), code: code(&error, of_data) }
+        let reason = match &error {
+            StartError::Wal(WalError::Corrupt { .. }) | StartError::MissingLog { .. } => Reason::WalDamaged,
+            _ => Reason::DataDirectory,
+        };
+        Self { reason, text: explained(&error), code: code(&error, of_data) }
     }
 }
 
@@ -44,20 +42,42 @@ impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {
         let of_data = matches!(error, ImportError::Wal(_) | ImportError::Database { .. });
         let text = format!("cannot import the etcd data directory: {}", explained(&error));
-        Self { what: "cannot start on the data directory", text, code: code(&error, of_data) }
+        let reason = match &error {
+            ImportError::Wal(WalError::Corrupt { .. }) => Reason::WalDamaged,
+            ImportError::Older { .. } => Reason::EtcdTooOld,
+            ImportError::Newer { .. } => Reason::EtcdTooNew,
+            ImportError::V2Keys { .. } => Reason::V2Keys,
+            _ => Reason::DataDirectory,
+        };
+        Self { reason, text, code: code(&error, of_data) }
     }
 }
 
 impl Failure {
+    /// A failure with exit code 1.
+    pub fn new(reason: Reason, text: impl Into<String>) -> Self {
+        Self { reason, text: text.into(), code: 1 }
+    }
+
+    /// The member cannot found or join its cluster.
+    pub fn of_bootstrap(text: impl Into<String>) -> Self {
+        Self::new(Reason::Bootstrap, text)
+    }
+
+    /// The operating system refuses a thread, a signal handler or the like.
+    pub fn of_system(text: impl Into<String>) -> Self {
+        Self::new(Reason::System, text)
+    }
+
     /// The data directory cannot be created or accessed.
     pub fn of_directory(dir: &Path, error: &io::Error) -> Self {
         let text = format!("cannot access data directory {}: {error}{}", dir.display(), remedy(error.kind()));
-        Self { what: "cannot start on the data directory", text, code: 1 }
+        Self::new(Reason::DataDirectory, text)
     }
 
     /// A port cannot be opened, or not with the given certificates.
     pub fn of_ports(text: String) -> Self {
-        Self { what: "cannot listen", text, code: 1 }
+        Self::new(Reason::Ports, text)
     }
 }
 

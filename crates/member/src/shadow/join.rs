@@ -8,6 +8,7 @@ use dolmen_admin::shadow::membership;
 use dolmen_cli::complain;
 use dolmen_client::{Client, Error, pb};
 use dolmen_env::{Disk, RealDisk};
+use dolmen_host::start_failure::Reason;
 use dolmen_net::ClientTls;
 use dolmen_node::{Bootstrap, Handle, Layout, PeerAddress};
 use dolmen_transport::{PeerClient, Transport};
@@ -29,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The failure of a shadow's start.
 pub fn refused(text: String) -> Failure {
-    Failure { what: "cannot start the shadow", text, code: 1 }
+    Failure::new(Reason::Shadow, text)
 }
 
 impl Shadow {

@@ -96,7 +96,7 @@ pub async fn identify(
             return join(config, startup_port, &client).await;
         }
         other_etcd::check_founding(config)?;
-        check_own_urls(config).await?;
+        check_own_urls(config).await.map_err(Failure::of_bootstrap)?;
         return found(config, startup_port, &client).await;
     }
     tracing::info!(member_dir = %layout.member.display(), "server has already been initialized");
@@ -200,9 +200,9 @@ fn running(answers: &[Answer]) -> Option<Roster> {
 /// Refuses a running cluster in which this member has served. After a restore, the error would come only once the data
 /// directory has been filled.
 fn without_us(config: &Config, running: Option<Roster>) -> Result<Option<Roster>, Failure> {
-    let own = own_urls(config)?;
+    let own = own_urls(config).map_err(Failure::of_bootstrap)?;
     match running.as_ref().and_then(|roster| roster.published_at(own)) {
-        Some(id) => Err(refused(config, None, &Refusal::Published { id }).into()),
+        Some(id) => Err(Failure::of_bootstrap(refused(config, None, &Refusal::Published { id }))),
         None => Ok(running),
     }
 }
@@ -238,7 +238,7 @@ pub(super) fn newcomer(id: MemberId, cluster_id: u64, founders: &[Member], revis
 async fn found(config: &Config, startup_port: &StartupPort, client: &PeerClient) -> Result<Identity, Failure> {
     let members = founders(config);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
-    let own = member_id(own_urls(config)?, &config.initial_cluster_token);
+    let own = member_id(own_urls(config).map_err(Failure::of_bootstrap)?, &config.initial_cluster_token);
     let newcomer = newcomer(own, cluster_id(&ids), &members, FIRST_REVISION);
     may_found(config, &members, &newcomer, None, startup_port, client).await?;
     Ok(Identity {
@@ -271,10 +271,10 @@ async fn may_found(
             let restored = Restored { config, client, others: &asked, cluster_id: own.cluster_id, token };
             let verdict = tokio::select! {
                 verdict = verdict => verdict,
-                tokens = restored.differs_from_founder() => return Err(restored.refusal(tokens).await.into()),
+                tokens = restored.differs_from_founder() => return Err(Failure::of_bootstrap(restored.refusal(tokens).await)),
             };
             if let Err(failure) = verdict {
-                return Err(restored.differs_from_running().await.map_or(failure, Failure::from));
+                return Err(restored.differs_from_running().await.map_or(failure, Failure::of_bootstrap));
             }
         }
     }
@@ -299,26 +299,23 @@ async fn check_same_snapshot(
         .filter_map(|report| report.founding_revision)
         .find(|revision| *revision != own.revision);
     let Some(theirs) = other else { return Ok(()) };
-    Err(format!(
+    Err(Failure::of_bootstrap(format!(
         "{} was restored at revision {}, but the running members began at revision {theirs}: restore the same snapshot on all \
          members. To keep this member's snapshot, stop the others and restore it there",
         config.data_dir.display(),
         own.revision
-    )
-    .into())
+    )))
 }
 
 /// Asks the running cluster for the identity of this member, which got its id when it was added.
 async fn join(config: &Config, startup_port: &StartupPort, client: &PeerClient) -> Result<Identity, Failure> {
     startup_port.answer(ext::encode(&MemberReport::without_cluster(JOINING)));
-    let own = own_urls(config)?;
+    let own = own_urls(config).map_err(Failure::of_bootstrap)?;
     let asked = others(config);
     if asked.is_empty() {
-        return Err(
-            "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
-                .to_owned()
-                .into(),
-        );
+        return Err(Failure::of_bootstrap(
+            "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
+        ));
     }
     let check = JoinCheck::default();
     let decide = |answers: &[Answer]| {
@@ -328,7 +325,7 @@ async fn join(config: &Config, startup_port: &StartupPort, client: &PeerClient) 
     let joining = ask(config, client, asked, None, decide).await?;
     let others: Vec<&Member> = joining.members.iter().filter(|member| member.id != joining.id).collect();
     if !cluster_version::is_compatible(client, &others).await {
-        return Err("incompatible with current running cluster".to_owned().into());
+        return Err(Failure::of_bootstrap("incompatible with current running cluster"));
     }
     Ok(Identity {
         member_id: joining.id,

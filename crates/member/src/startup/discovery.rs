@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use dolmen_client::discovery::{self, Record};
 use dolmen_client::{Client, Config as ClientConfig, Error, Watch};
+use dolmen_host::start_failure::Reason;
 use dolmen_node::member_id;
 use dolmen_types::url::{Url, decode_zone};
 
@@ -29,17 +30,19 @@ impl Discovery {
         match self {
             Self::Records { domain, service_name } => {
                 let found = of_records(&config, domain, service_name).await;
-                config.initial_cluster = found.map_err(|error| format!("error setting up initial cluster: {error}"))?;
+                config.initial_cluster = found
+                    .map_err(|error| Failure::of_bootstrap(format!("error setting up initial cluster: {error}")))?;
             }
             Self::Registry(_) if config.existing => {
-                return Err("discovery URL should not be set when joining existing initial cluster".to_owned().into());
+                return Err(Failure::of_bootstrap(
+                    "discovery URL should not be set when joining existing initial cluster",
+                ));
             }
             Self::Registry(registry) => {
                 config.initial_cluster_token.clone_from(&registry.token);
                 tracing::info!("Bootstrapping cluster using v3 discovery.");
                 config.initial_cluster = registry.join(&config).await.map_err(|error| Failure {
-                    // etcd uses this message for all reasons.
-                    what: "failed to bootstrap; discovery token was already used",
+                    reason: Reason::DiscoveryToken,
                     text: format!("failed to join discovery cluster ({error}); a new cluster needs a new token"),
                     code: 1,
                 })?;

@@ -56,12 +56,11 @@ pub async fn check(
         ("--force-new-cluster is", "start this member without the flag")
     };
     let running: Vec<String> = running.iter().map(|it| format!("{} at {}", it.name, it.peer_urls.join(","))).collect();
-    Err(format!(
+    Err(Failure::of_bootstrap(format!(
         "{what} for a cluster that has lost its quorum, but enough members are running ({}). If this member has the data to keep, \
          stop them first. Only if they have the data to keep, {next}",
         running.join("; ")
-    )
-    .into())
+    )))
 }
 
 /// Whether `own` and the other members that are `running` are a majority of the voters.

@@ -2,6 +2,7 @@
 
 use dolmen_datadir::{Misplaced, Misplacement};
 use dolmen_env::{Disk, RealDisk};
+use dolmen_host::start_failure;
 use dolmen_node::Layout;
 use dolmen_types::conditions::{Condition, Kind, Reason};
 
@@ -14,9 +15,11 @@ use crate::process::failure::{EXIT_DATA, Failure};
 /// A message with the command that repairs this.
 pub fn refuse_covered_log(config: &Config, disk: &dyn Disk, layout: &Layout) -> Result<(), Failure> {
     match dolmen_datadir::misplaced(disk, layout).filter(|found| found.kind == Misplacement::Covered) {
-        Some(found) => {
-            Err(Failure { what: "cannot start on the data directory", text: describe(config, &found), code: EXIT_DATA })
-        }
+        Some(found) => Err(Failure {
+            reason: start_failure::Reason::DataDirectory,
+            text: describe(config, &found),
+            code: EXIT_DATA,
+        }),
         None => Ok(()),
     }
 }

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use dolmen_host::start_failure::Reason;
 use dolmen_node::Layout;
 
 use crate::config::Config;
@@ -50,7 +51,7 @@ pub fn cannot_listen(error: PortError, layout: &Layout) -> Failure {
 }
 
 fn refusal(text: String) -> Failure {
-    Failure { what: "refusing to start an empty cluster", text, code: systemd::exit_code_for_settings() }
+    Failure { reason: Reason::HidesData, text, code: systemd::exit_code_for_settings() }
 }
 
 /// Where packages, images and etcd itself put a data directory below `dir`. Another folder may be a copy that was set

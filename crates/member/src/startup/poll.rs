@@ -94,7 +94,7 @@ pub async fn ask<T>(
         }
         match verdict {
             Verdict::Start(who) => return Ok(who),
-            Verdict::Refuse(refusal) => return Err(refused(config, own, &refusal).into()),
+            Verdict::Refuse(refusal) => return Err(Failure::of_bootstrap(refused(config, own, &refusal))),
             Verdict::Wait => {}
         }
         if Instant::now() >= silent_until {

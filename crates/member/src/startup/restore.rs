@@ -15,6 +15,7 @@ use dolmen_cli::moment;
 use dolmen_cli::redact::without_keys;
 use dolmen_datadir::{RestoreOptions, Staged, is_import_pending};
 use dolmen_env::{Disk, RealDisk};
+use dolmen_host::start_failure::Reason;
 use dolmen_net::ClientTls;
 use dolmen_node::Layout;
 use dolmen_node::first_start::Roster;
@@ -41,7 +42,7 @@ pub async fn restore(
     tls: Option<ClientTls>,
 ) -> Result<(), Failure> {
     let Some(from) = config.restore_from.clone() else { return Ok(()) };
-    let failed = |text| Failure { what: "cannot restore the data that --restore-from names", text, code: 1 };
+    let failed = |text| Failure::new(Reason::Restore, text);
     let has_data = holds_files(&**disk, &layout.member, &layout.ballasts())
         .and_then(|found| Ok(found || is_import_pending(&**disk, layout)?));
     let has_data = has_data.map_err(|error| failed(error.to_string()))?;

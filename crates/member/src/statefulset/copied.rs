@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use dolmen_datadir::{ExportError, MemberError, RestoreOptions, StoredPeers};
+use dolmen_host::start_failure::Reason;
 use dolmen_node::{Identity, StartError, cluster_id, member_id};
 use dolmen_statefulset::copied::{self, Finding};
 use dolmen_statefulset::{MAX_PODS, Nonce, Ordinal, Record, Report};
@@ -138,7 +139,7 @@ impl<'a> Copied<'a> {
         };
         let (disk, from, config) = (volume.disk.clone(), volume.data_dir.clone(), machine_config(self.config));
         let fork = move || dolmen_datadir::fork(&disk, &from, config, &to, &mut Logged).map_err(|it| explained(&it));
-        let failed = |text| Failure { what: "cannot found a separate cluster", text, code: 1 };
+        let failed = |text| Failure::new(Reason::Fork, text);
         on_normal_thread(fork).await.map_err(failed)?;
         self.set_aside()?;
         volume.end_fork()
@@ -159,6 +160,6 @@ fn unreadable(pod: &Pod, error: ExportError) -> Failure {
         ExportError::MissingLog { applied } => {
             StartError::MissingLog { applied, dir: pod.volume.layout.wal.clone() }.into()
         }
-        error => Failure { what: "cannot start on the data directory", text: explained(&error), code: 1 },
+        error => Failure::new(Reason::DataDirectory, explained(&error)),
     }
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use dolmen_host::start_failure::Reason;
 use dolmen_node::Handle;
 use dolmen_statefulset::exit::{self, Exit};
 
@@ -88,7 +89,7 @@ pub fn prepare(pod: &Pod, restart: Restart) -> Result<(), Failure> {
             let volume = &pod.volume;
             dolmen_datadir::survivor_on(&volume.disk, &volume.data_dir, Some(&volume.layout.wal))
                 .and_then(|member| member.rescue(&*volume.disk, dolmen_datadir::Counters::default()))
-                .map_err(|error| dolmen_types::error_chain(&error))?;
+                .map_err(|error| Failure::new(Reason::DataDirectory, dolmen_types::error_chain(&error)))?;
         }
         Restart::Refuse => {}
     }
@@ -120,5 +121,5 @@ pub fn restart() -> Failure {
         Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
         Err(error) => error,
     };
-    Failure { what: "cannot restart the process", text: error.to_string(), code: 1 }
+    Failure::new(Reason::Restart, error.to_string())
 }

@@ -265,5 +265,5 @@ pub fn failed(set: &StatefulSet, failure: &Failure) -> Notice {
         ),
         _ => "remove the cause, and keep the volume; the pod tries again by itself".to_owned(),
     };
-    (format!("{}: {}", failure.what, failure.text), remedy)
+    (format!("{}: {}", failure.reason.message(), failure.text), remedy)
 }

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use dolmen_env::Disk;
+use dolmen_host::start_failure::Reason;
 use dolmen_net::ClientTls;
 use dolmen_node::Handle;
 use dolmen_statefulset::{Member, Observation, Ordinal, Report, Roster, Status, View};
@@ -76,7 +77,7 @@ impl Pod {
     /// The address or the CA of the Kubernetes API is missing.
     pub fn new(config: &Config, disk: &Arc<dyn Disk>, tls: Option<ClientTls>) -> Result<Option<Arc<Self>>, Failure> {
         let Some(set) = config.statefulset.clone() else { return Ok(None) };
-        let api = Api::new(&set).map_err(|text| Failure { what: "cannot use the Kubernetes API", text, code: 1 })?;
+        let api = Api::new(&set).map_err(|text| Failure::new(Reason::KubernetesApi, text))?;
         let client = PeerClient::new(tls, DIAL_TIMEOUT, None);
         let volume = Volume::new(disk.clone(), &config.data_dir);
         let pod = Arc::new(Self { set, api, client, volume, is_stopping: false.into(), is_exiting: false.into() });

@@ -36,5 +36,6 @@ fn the_cause_decides_and_not_the_words_of_the_error() {
         let log = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), expected, "{flag} {value}: {log}");
         assert!(!log.contains("listen unix folder:0"), "{flag} {value}: {log}");
+        assert_eq!(log.contains(r#""reason":"ports""#), value == taken, "{flag} {value}: {log}");
     }
 }

@@ -1,9 +1,11 @@
 //! The member cannot open its data.
 
+use dolmen_host::start_failure::Reason;
+
 use super::member::Host;
 use crate::report::Verdict;
 
-/// Fragments of the errors that etcd and Dolmen log for each part of a data directory.
+/// Fragments of the errors that etcd, and Dolmen up to 0.4.0, log for each part of a data directory.
 const DATABASE_ERRORS: [&str; 11] = [
     "freepages",
     "freelist",
@@ -51,8 +53,9 @@ pub fn version(host: &Host) -> Option<Verdict> {
         Some(_) => format!("Set `image` in {} to", host.file()),
         None => "Install".to_owned(),
     };
-    // Dolmen begins its own errors about the directory with these words.
-    let is_error_of_etcd = !host.exited_with(&["cannot start on the data directory"])
+    // Up to 0.4.0, Dolmen's own errors about the directory are known only by these words.
+    let is_error_of_etcd = host.reason().is_none()
+        && !host.exited_with(&["cannot start on the data directory"])
         && [&WAL_ERRORS[..], &DATABASE_ERRORS, &DOWNGRADE_ERRORS, &["panic: ", "v3 backend"]]
             .iter()
             .any(|it| host.exited_with(it));
@@ -64,19 +67,19 @@ pub fn version(host: &Host) -> Option<Verdict> {
                  back to etcd\" says"
             ),
         )
-    } else if host.exited_with(&DOWNGRADE_ERRORS) {
+    } else if host.failed_for(Reason::EtcdTooNew, &DOWNGRADE_ERRORS) {
         let needed = data.cluster_version.as_deref().map(|version| format!("etcd {}", version.trim_end_matches(".0")));
         let needed = needed.unwrap_or_else(|| "the newer release".to_owned());
         (
             format!("runs an older release than its cluster and data, which need {needed}"),
             format!("{install} {needed} again, and keep the data. A downgrade begins with `etcdctl downgrade`"),
         )
-    } else if host.exited_with(&["3.4 or older", "schema version", "confstate"]) {
+    } else if host.failed_for(Reason::EtcdTooOld, &["3.4 or older", "schema version", "confstate"]) {
         (
             "has data of etcd 3.4 or older, which its release cannot read".to_owned(),
             format!("{install} etcd 3.5 first, on all members: an upgrade cannot skip a minor release"),
         )
-    } else if host.exited_with(&["v2store", "v2 store", "v2 API", "v2 WAL"]) {
+    } else if host.failed_for(Reason::V2Keys, &["v2store", "v2 store", "v2 API", "v2 WAL"]) {
         (
             "has keys of the v2 API, which its release does not support".to_owned(),
             format!(
@@ -89,7 +92,7 @@ pub fn version(host: &Host) -> Option<Verdict> {
             "runs a release that cannot join this cluster".to_owned(),
             format!("{install} the minor release that the other members run"),
         )
-    } else if host.exited_with(&["refusing to start an empty cluster"]) {
+    } else if host.failed_for(Reason::HidesData, &["refusing to start an empty cluster"]) {
         let other = data.others.first().map_or("the directory that the error names", |other| &other.dir);
         (
             format!("refuses to bootstrap an empty cluster in {dir}, because there is data in {other}"),
@@ -116,7 +119,7 @@ pub fn damaged(host: &Host) -> Option<Verdict> {
         format!("its database {dir}/member/snap/db was lost or replaced, and is older than its log")
     } else if host.exited_with(&["data inconsistency"]) {
         "its data differs from that of the other members".to_owned()
-    } else if host.exited_with(&WAL_ERRORS) && !host.exited_with(&["locked"]) {
+    } else if host.failed_for(Reason::WalDamaged, &WAL_ERRORS) && !host.exited_with(&["locked"]) {
         if host.serving_peer().is_none() && data.database_bytes.is_some() && !data.is_from_dolmen {
             first = "Its member/snap/db can serve as a snapshot, with --skip-hash-check; it may lack the last writes."
                 .into();

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use dolmen_client::Step;
 use dolmen_host::Local;
+use dolmen_host::start_failure::Reason;
 
 use crate::checks::{count, duration};
 use crate::host::LocalMember;
@@ -105,6 +106,17 @@ impl<'c> Host<'c> {
 
     pub fn exited_with(&self, patterns: &[&str]) -> bool {
         patterns.iter().any(|pattern| self.error.contains(pattern))
+    }
+
+    /// The reason that Dolmen gave for its fatal error.
+    pub fn reason(&self) -> Option<Reason> {
+        self.run.reason().filter(|_| !self.error.is_empty())
+    }
+
+    /// Whether the start failed for this reason. etcd and older releases of Dolmen give none; for them, the error must
+    /// contain one of the patterns.
+    pub fn failed_for(&self, reason: Reason, patterns: &[&str]) -> bool {
+        self.reason().map_or_else(|| self.exited_with(patterns), |given| given == reason)
     }
 
     /// Whether the fatal error contains one of the patterns. Without a fatal error, searches the most recent warnings.

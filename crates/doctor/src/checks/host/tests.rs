@@ -62,6 +62,23 @@ fn an_earlier_failure_counts_only_while_the_new_process_is_young() {
 }
 
 #[test]
+fn a_failed_start_of_dolmen_is_known_by_its_reason_or_by_the_words_of_older_releases() {
+    let failed = |fields: serde_json::Value| cluster(REFUSED, &[&fields.to_string()], None);
+    for (reason, old_words, diagnosis) in [
+        ("wal-damaged", "the log is damaged", "write-ahead log"),
+        ("etcd-too-old", "db is from etcd 3.4 or older", "cannot skip a minor release"),
+        ("etcd-too-new", "db has storage version 3.9", "runs an older release"),
+        ("v2-keys", "the data has keys of the v2 API", "--enable-v2"),
+        ("hides-data", "refusing to start an empty cluster", "refuses to bootstrap"),
+    ] {
+        assert_says(&failed(serde_json::json!({"level": "error", "msg": "other words", "reason": reason})), diagnosis);
+        assert_says(&failed(serde_json::json!({"level": "error", "msg": old_words})), diagnosis);
+    }
+    let of_path = failed(serde_json::json!({"level": "error", "msg": "/data/wal: busy", "reason": "data-directory"}));
+    assert!(!format!("{:?}", diagnosis(&of_path)).contains("is corrupt"));
+}
+
+#[test]
 fn data_is_replaced_only_if_the_others_have_a_quorum() {
     let mut cluster = cluster(REFUSED, &["panic: freepages"], None);
     assert_says(&cluster, "delete nothing");
