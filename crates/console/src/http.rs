@@ -28,12 +28,16 @@ use super::{Console, assets, guard};
 
 /// Maximum number of connections; further ones wait in the kernel.
 const MAX_CONNECTIONS: usize = 256;
-/// Time limit for the headers of a request, which also ends idle connections, and for its body.
-const READ_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+/// Time limit for the headers of a request, which also ends idle connections.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for its body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this long a connection takes no more requests. After twice as long it is closed, even if its peer reads nothing.
 const CONNECTION_AGE: Duration = Duration::from_secs(30 * 60);
-/// Maximum bytes in the body of a call that reads, and of one that may carry a value or a file.
-const MAX_BODY: (usize, usize) = (64 << 10, 48 << 20);
+/// Maximum bytes in the body of a call that reads.
+const MAX_SMALL_BODY: usize = 64 << 10;
+/// The same for a call that may carry a value or a file.
+const MAX_LARGE_BODY: usize = 48 << 20;
 /// One call with a large body is handled at a time.
 static LARGE_BODY: Semaphore = Semaphore::const_new(1);
 
@@ -89,7 +93,7 @@ async fn connection(console: Rc<Console>, stream: impl AsyncRead + AsyncWrite + 
         }
     });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUTS.0).max_buf_size(64 << 10);
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(64 << 10);
     let mut served = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     if timeout(CONNECTION_AGE, served.as_mut()).await.is_err() {
         served.as_mut().graceful_shutdown();
@@ -120,10 +124,10 @@ async fn answer(console: Rc<Console>, request: Request<Incoming>) -> Answer {
     } else if is_change && !console.settings.write {
         return refusal(StatusCode::FORBIDDEN, "this console is read-only: start it with --write");
     }
-    let is_large = is_change && body.size_hint().upper().is_none_or(|size| size > MAX_BODY.0 as u64);
+    let is_large = is_change && body.size_hint().upper().is_none_or(|size| size > MAX_SMALL_BODY as u64);
     let turn = if is_large { LARGE_BODY.acquire().await.ok() } else { None };
-    let body = Limited::new(body, if is_large { MAX_BODY.1 } else { MAX_BODY.0 }).collect();
-    let Ok(Ok(body)) = timeout(READ_TIMEOUTS.1, body).await else {
+    let body = Limited::new(body, if is_large { MAX_LARGE_BODY } else { MAX_SMALL_BODY }).collect();
+    let Ok(Ok(body)) = timeout(BODY_TIMEOUT, body).await else {
         return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large, or took too long");
     };
     let (body, sessions) = (body.to_bytes(), &console.sessions);

@@ -19,10 +19,14 @@ use super::wire::{Kind, Problem};
 
 /// Maximum number of tokens. A new one replaces the one that has been idle longest.
 const MAX_TOKENS: usize = 100;
-/// The idle timeout and the maximum lifetime of a login by password.
-const LIFETIME: (Duration, Duration) = (Duration::from_secs(3600), Duration::from_secs(12 * 3600));
-/// Maximum number of concurrent password checks, and how long a failed check keeps its permit.
-const LOGIN_THROTTLE: (usize, Duration) = (4, Duration::from_secs(1));
+/// A login by password ends if it is not used for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// It also ends at this age.
+const MAX_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// Maximum number of concurrent password checks.
+const MAX_PASSWORD_CHECKS: usize = 4;
+/// How long a failed check keeps its permit.
+const FAILED_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// How users log in to the console.
 pub enum Entry {
@@ -92,7 +96,7 @@ impl Sessions {
             shared,
             code,
             tokens: RefCell::default(),
-            login_permits: Arc::new(Semaphore::new(LOGIN_THROTTLE.0)),
+            login_permits: Arc::new(Semaphore::new(MAX_PASSWORD_CHECKS)),
         })
     }
 
@@ -137,7 +141,7 @@ impl Sessions {
         let attempt = tokio::task::spawn_local(async move {
             let (_place, client) = (place, connecting.await);
             if client.is_err() {
-                tokio::time::sleep(LOGIN_THROTTLE.1).await;
+                tokio::time::sleep(FAILED_CHECK_PAUSE).await;
             }
             client
         });
@@ -152,7 +156,7 @@ impl Sessions {
     pub(super) fn find(&self, token: &str) -> Option<Rc<Session>> {
         let mut tokens = self.tokens.borrow_mut();
         if self.needs_password() {
-            tokens.retain(|_, visitor| visitor.seen.elapsed() < LIFETIME.0 && visitor.since.elapsed() < LIFETIME.1);
+            tokens.retain(|_, visitor| visitor.seen.elapsed() < IDLE_TIMEOUT && visitor.since.elapsed() < MAX_LIFETIME);
         }
         let visitor = tokens.get_mut(&hash(token))?;
         visitor.seen = Instant::now();

@@ -40,9 +40,11 @@ pub async fn note_purge(client: &Client, key: &[u8], range_end: &[u8]) -> Result
     put.await.map(drop).map_err(UndoError::Write)
 }
 
-/// Maximum number of operations in a transaction besides the journal's, and approximate size of their values in bytes:
-/// below the usual limits of servers. Other clients' requests wait behind a transaction, so it is kept short.
-const BATCH: (usize, usize) = (80, 512 * 1024);
+/// Maximum number of operations in a transaction besides the journal's: below the usual limit of servers. Other clients'
+/// requests wait behind a transaction, so it is kept short.
+const BATCH_OPERATIONS: usize = 80;
+/// Approximate size of their values, for the same reasons.
+const BATCH_BYTES: usize = 512 * 1024;
 
 /// How often an undo run tries to replace an object that a controller keeps creating. After that, the key is reported.
 const REPLACE_ATTEMPTS: usize = 5;
@@ -656,10 +658,10 @@ fn unchanged(key: Bytes, revision: i64) -> pb::Compare {
 fn batches<'a>(plan: &'a Plan, mut rest: &'a [Planned]) -> impl Iterator<Item = &'a [Planned]> {
     std::iter::from_fn(move || {
         let (mut len, mut bytes, mut resources) = (0, 0, BTreeSet::new());
-        for (key, _, step) in rest.iter().take(BATCH.0) {
+        for (key, _, step) in rest.iter().take(BATCH_OPERATIONS) {
             bytes += key.len() * 2 + if let Step::Put(value) = step { value.len() } else { 0 };
             let repeats = plan.layout.name(key).is_some_and(|name| !resources.insert(name.resource));
-            if bytes > BATCH.1 || repeats || len > 0 && plan.pauses.contains_key(key) {
+            if bytes > BATCH_BYTES || repeats || len > 0 && plan.pauses.contains_key(key) {
                 break;
             }
             len += 1;
@@ -682,7 +684,7 @@ mod tests {
         let plan = Plan { steps: (0..1000).map(step).collect(), ..Plan::default() };
         let batches: Vec<_> = batches(&plan, &plan.steps).collect();
         assert_eq!(batches.concat(), plan.steps);
-        assert!(batches.iter().all(|batch| batch.len() <= BATCH.0));
+        assert!(batches.iter().all(|batch| batch.len() <= BATCH_OPERATIONS));
         assert!(batches.last().is_some_and(|batch| batch.len() == 1), "one that is large goes alone");
         assert_eq!(super::batches(&plan, &[]).count(), 0);
         let of_kubernetes = ["pods/a/1", "roles/a/1", "pods/a/2", "pods/a/3", "roles/a/2"];

@@ -37,8 +37,10 @@ const LAST_PASS: Duration = Duration::from_secs(5);
 const DISCOVER: Duration = Duration::from_secs(40);
 /// Deeper chains of owners get no further pauses.
 const MAX_STAGE: usize = 5;
-/// The pause before an encrypted object, which the previous object may own, and the limit for all such pauses together.
-const ENCRYPTED_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+/// The pause before an encrypted object, which the previous object may own.
+const ENCRYPTED_PAUSE: Duration = Duration::from_millis(200);
+/// The limit for all such pauses together.
+const MAX_ENCRYPTED_PAUSES: Duration = Duration::from_secs(10);
 
 /// Resources that workloads use, in the order of restoring.
 const USED: &[&str] =
@@ -285,7 +287,7 @@ fn pauses(ordered: &[&Node]) -> BTreeMap<Bytes, Duration> {
             && is_recreated(node.name.and_then(|name| name.namespace_key()))
     };
     let hidden = ordered.windows(2).filter(|pair| follows_hidden_owner(pair[0], pair[1])).count();
-    let short = ENCRYPTED_PAUSE.0.min(ENCRYPTED_PAUSE.1 / u32::try_from(hidden.max(1)).unwrap_or(u32::MAX));
+    let short = ENCRYPTED_PAUSE.min(MAX_ENCRYPTED_PAUSES / u32::try_from(hidden.max(1)).unwrap_or(u32::MAX));
     let pause = |previous: &Node, node: &Node| {
         if node.stage > previous.stage {
             Some(if undiscovered.contains(&previous.stage) { DISCOVER } else { SETTLE })

@@ -9,9 +9,10 @@ use super::access::Readable;
 use super::{is_unimplemented, revision_of};
 use crate::history::after;
 
-/// For a compacted revision, the member scans its whole history on each call, so these pages are large: at most this
-/// many keys, and about this many bytes.
-const PAST_PAGE: (usize, usize) = (50_000, 16 << 20);
+/// For a compacted revision, the member scans its whole history on each call, so these pages are large.
+const PAST_PAGE_KEYS: usize = 50_000;
+/// The approximate size of such a page.
+const PAST_PAGE_BYTES: usize = 16 << 20;
 
 /// Some keys in order.
 #[derive(Debug, Default)]
@@ -72,7 +73,7 @@ impl Pages<'_> {
         let mut stream = self.client.history_range_at(RangeAtRequest { key, range_end, at }).await?;
         let (mut kvs, mut bytes) = (Vec::new(), 0);
         while let Some(message) = stream.next().await {
-            if kvs.len() >= PAST_PAGE.0 || bytes >= PAST_PAGE.1 {
+            if kvs.len() >= PAST_PAGE_KEYS || bytes >= PAST_PAGE_BYTES {
                 return Ok((kvs, true));
             }
             let more = message?.kvs;

@@ -10,10 +10,14 @@ use dolmen_client::{Error, pb, text};
 use super::pages::Pages;
 use super::{is_unimplemented, prefix_range, tree};
 
-/// A search ends at this many matches. A client-side search also ends with the first page after this time.
-const LIMITS: (usize, Duration) = (100, Duration::from_secs(20));
-/// The number of keys per range request: when values are read, and when only key names are.
-const PAGE: (i64, i64) = (100, 5_000);
+/// A search ends at this many matches.
+const MAX_MATCHES: usize = 100;
+/// A client-side search also ends with the first page after this time.
+const TIME_LIMIT: Duration = Duration::from_secs(20);
+/// The number of keys per range request when values are read.
+const PAGE_WITH_VALUES: i64 = 100;
+/// The same when only key names are.
+const PAGE_OF_NAMES: i64 = 5_000;
 
 /// Runs a search, and passes on its responses until `report` returns false. The last has `next` unless every key was
 /// examined.
@@ -25,7 +29,7 @@ pub async fn search(
     request: SearchRequest,
     mut report: impl AsyncFnMut(SearchResponse) -> bool,
 ) -> Result<(), Error> {
-    let request = SearchRequest { revision: pages.revision, limit: LIMITS.0 as i64, ..request };
+    let request = SearchRequest { revision: pages.revision, limit: MAX_MATCHES as i64, ..request };
     let mut stream = match pages.client.inspect_search(request.clone()).await {
         Err(error) if is_unimplemented(&error) || error.is(text::COMPACTED) => {
             return read_all(pages, &request, report).await;
@@ -49,18 +53,19 @@ async fn read_all(
     let (mut next, mut examined, mut found) = (Some(start.max(request.from.clone())), 0, 0);
     while let Some(from) = next {
         let asked = Instant::now();
-        let page =
-            pages.read(&(from, end.clone()), if request.values { PAGE.0 } else { PAGE.1 }, request.values).await?;
+        let page = pages
+            .read(&(from, end.clone()), if request.values { PAGE_WITH_VALUES } else { PAGE_OF_NAMES }, request.values)
+            .await?;
         let (mut matches, mut rest) = (Vec::new(), page.next);
         for kv in &page.kvs {
-            if found == LIMITS.0 {
+            if found == MAX_MATCHES {
                 rest = Some(Bytes::copy_from_slice(&kv.key));
                 break;
             }
             examined += 1;
             found += usize::from(find(kv, request).map(|one| matches.push(one)).is_some());
         }
-        let is_last = found == LIMITS.0 || begun.elapsed() > LIMITS.1;
+        let is_last = found == MAX_MATCHES || begun.elapsed() > TIME_LIMIT;
         let header = Some(pb::ResponseHeader { revision: pages.revision, ..Default::default() });
         let later = rest.clone().filter(|_| is_last).unwrap_or_default();
         let goes_on = report(SearchResponse { header, matches, examined, next: later }).await;

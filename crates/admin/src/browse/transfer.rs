@@ -16,15 +16,19 @@ use super::edit::{self, EditError};
 use super::pages::Pages;
 use super::prefix_range;
 
-/// Maximum number of keys in a file, and of bytes in their names and values.
-const LIMITS: (usize, usize) = (50_000, 16 << 20);
-/// Maximum number of keys in a transaction, and approximate number of bytes: below the usual limits of servers.
-const BATCH: (usize, usize) = (100, 512 << 10);
+/// Maximum number of keys in a file.
+const MAX_KEYS: usize = 50_000;
+/// Maximum number of bytes in their names and values.
+const MAX_BYTES: usize = 16 << 20;
+/// Maximum number of keys in a transaction: below the usual limit of servers.
+const BATCH_KEYS: usize = 100;
+/// The approximate number of their bytes, for the same reason.
+const BATCH_BYTES: usize = 512 << 10;
 
 /// Why an export or import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
-    #[error("more than {} keys or {} MiB: choose a longer prefix, or use a snapshot", LIMITS.0, LIMITS.1 >> 20)]
+    #[error("more than {} keys or {} MiB: choose a longer prefix, or use a snapshot", MAX_KEYS, MAX_BYTES >> 20)]
     TooLarge,
     #[error("the file is neither an export nor the output of `get --prefix -w json`: {0}")]
     Format(String),
@@ -81,10 +85,10 @@ pub async fn export(
     let (start, end) = prefix_range(prefix);
     let (mut next, mut kvs, mut bytes, mut omitted) = (Some(start), Vec::new(), 0, 0);
     while let Some(from) = next {
-        let page = pages.read(&(from, end.clone()), BATCH.0 as i64, true).await?;
+        let page = pages.read(&(from, end.clone()), BATCH_KEYS as i64, true).await?;
         for kv in page.kvs {
             bytes += kv.key.len() + kv.value.len();
-            if kvs.len() + omitted >= LIMITS.0 || bytes > LIMITS.1 {
+            if kvs.len() + omitted >= MAX_KEYS || bytes > MAX_BYTES {
                 return Err(TransferError::TooLarge);
             } else if omit(&kv.key, &kv.value) {
                 omitted += 1;
@@ -130,7 +134,7 @@ impl Import {
             return Err(EditError::Kubernetes.into());
         }
         let mut plan = Self { leased, ..Self::default() };
-        for batch in Vec::from_iter(values).chunks(BATCH.0) {
+        for batch in Vec::from_iter(values).chunks(BATCH_KEYS) {
             let found = client.txn().then(batch.iter().map(|(key, _)| Get::new(key.clone()))).await?;
             for ((key, value), response) in batch.iter().zip(found.responses) {
                 let current = match response.response {
@@ -165,9 +169,9 @@ impl Import {
         let mut written = 0;
         while written < self.steps.len() {
             let (mut guards, mut puts, mut bytes) = (Vec::new(), Vec::new(), 0);
-            for (key, value, revision) in self.steps[written..].iter().take(BATCH.0) {
+            for (key, value, revision) in self.steps[written..].iter().take(BATCH_KEYS) {
                 bytes += 2 * key.len() + value.len();
-                if bytes > BATCH.1 && !puts.is_empty() {
+                if bytes > BATCH_BYTES && !puts.is_empty() {
                     break;
                 }
                 guards.push(compare::mod_revision(key.clone(), Is::Equal, *revision));
@@ -204,7 +208,7 @@ fn parse(text: &str, (from, to): (&[u8], &[u8])) -> Result<(BTreeMap<Bytes, Byte
         let (key, value) = (decode(key)?, decode(value.as_deref().unwrap_or_default())?);
         let key = [to, key.strip_prefix(from).ok_or(TransferError::OutsidePrefix)?].concat();
         bytes += key.len() + value.len();
-        if values.len() == LIMITS.0 || bytes > LIMITS.1 {
+        if values.len() == MAX_KEYS || bytes > MAX_BYTES {
             return Err(TransferError::TooLarge);
         } else if key.is_empty() || values.insert(Bytes::from(key), Bytes::from(value)).is_some() {
             return Err(invalid(&"a key is empty, or appears twice"));

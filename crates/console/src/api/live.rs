@@ -20,9 +20,10 @@ use crate::wire::{Kind, Problem, Raw, Revision, raw};
 
 /// Changes are sent this often.
 const BATCH_TIME: Duration = Duration::from_millis(400);
-/// A number of changes per batch, and a pause. Above that number, the watch is closed for the pause, so that it adds no
-/// load to a busy member.
-const BUSY: (usize, Duration) = (50, Duration::from_secs(10));
+/// Above this number of changes per batch, the watch is closed for [`BUSY_PAUSE`], so that it adds no load to a busy
+/// member.
+const BUSY_CHANGES: usize = 50;
+const BUSY_PAUSE: Duration = Duration::from_secs(10);
 /// Number of batches after which the stream ends. The page must then call again, which checks that it is still logged
 /// in.
 const BATCHES: usize = 500;
@@ -89,21 +90,21 @@ pub fn changes(session: Rc<Session>, Query { prefix, .. }: Query) -> Reply {
         let mut watcher = watch();
         for _ in 0..BATCHES {
             let (mut changes, end) = (Vec::new(), Instant::now() + BATCH_TIME);
-            while changes.len() <= BUSY.0
+            while changes.len() <= BUSY_CHANGES
                 && let Ok(answer) = timeout_at(end, watcher.answer()).await
             {
-                changes.extend(answer.map_err(ended)?.events.into_iter().take(BUSY.0 + 1).map(|event| {
+                changes.extend(answer.map_err(ended)?.events.into_iter().take(BUSY_CHANGES + 1).map(|event| {
                     let (is_deleted, kv) = (event.r#type == EventType::Delete as i32, event.kv.unwrap_or_default());
                     let (key, is_new) = (raw(kv.key), kv.version == 1);
                     json!({"key": key, "revision": kv.mod_revision.to_string(), "deleted": is_deleted, "created": is_new})
                 }));
             }
-            let is_busy = changes.len() > BUSY.0;
+            let is_busy = changes.len() > BUSY_CHANGES;
             let line = Ok(json!({"changes": changes, "busy": is_busy}));
             if is_busy {
                 drop(watcher);
                 let _ = lines.send(line).await;
-                sleep(BUSY.1).await;
+                sleep(BUSY_PAUSE).await;
                 watcher = watch();
             } else {
                 let _ = lines.send(line).await;

@@ -20,8 +20,9 @@ use self::format::{Builder, Frame};
 
 /// Samples per second of processor time.
 const FREQUENCY: i32 = 100;
-/// Duration of a profile in seconds: the default, and the maximum.
-const SECONDS: (u64, u64) = (30, 600);
+/// Duration of a profile.
+const DEFAULT_SECONDS: u64 = 30;
+const MAX_SECONDS: u64 = 600;
 /// Threads are not sampled in these libraries, because they may hold a lock that is needed for walking the stack.
 const EXCLUDED_LIBRARIES: &[&str] = &["libc", "libgcc", "pthread", "vdso"];
 
@@ -85,7 +86,7 @@ fn number(query: &str, name: &str) -> Option<u64> {
 
 fn seconds(query: &str) -> u64 {
     let given = number(query, "seconds");
-    given.filter(|seconds| *seconds > 0).unwrap_or(SECONDS.0).min(SECONDS.1)
+    given.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_SECONDS).min(MAX_SECONDS)
 }
 
 /// Samples the processor for a number of seconds. A second concurrent profile is refused.

@@ -14,8 +14,10 @@ use super::{EXCLUDED_LIBRARIES, stack_of};
 /// Libraries in which the stack of a thread that sleeps in the kernel cannot be walked safely. Such a thread holds no
 /// locks of the other libraries in [`EXCLUDED_LIBRARIES`].
 const EXCLUDED_WHILE_SLEEPING: &[&str] = &["libgcc", "vdso"];
-/// Time limit for a thread to handle its signal, and interval at which that is checked.
-const SIGNAL_WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_micros(100));
+/// Time limit for a thread to handle its signal.
+const SIGNAL_TIMEOUT: Duration = Duration::from_millis(100);
+/// Interval at which that is checked.
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 struct Thread {
     id: i32,
@@ -77,8 +79,8 @@ fn sample(threads: &mut [Thread], left_out: &[&str], asleep: bool) -> Result<(),
         asked.push((SystemTime::now(), at));
         signal(thread.id);
         let since = Instant::now();
-        while !has_answered(thread.id) && since.elapsed() < SIGNAL_WAIT.0 {
-            std::thread::sleep(SIGNAL_WAIT.1);
+        while !has_answered(thread.id) && since.elapsed() < SIGNAL_TIMEOUT {
+            std::thread::sleep(SIGNAL_POLL_INTERVAL);
         }
     }
     let report = sampler.report().build().map_err(|error| error.to_string())?;

@@ -36,8 +36,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAGE: usize = 1 << 20;
 /// Maximum rate in bytes per second.
 const MAX_RATE: u64 = 32 << 20;
-/// Maximum size of a batch for the store, in bytes and in records: a segment is rewritten for each.
-const BATCH: (usize, usize) = (16 << 20, 1 << 16);
+/// Maximum size of a batch for the store: a segment is rewritten for each.
+const MAX_BATCH_BYTES: usize = 16 << 20;
+const MAX_BATCH_RECORDS: usize = 1 << 16;
 /// Time limit for the store to write a batch, which never happens on a full disk.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(20);
@@ -176,7 +177,7 @@ async fn fetch(services: &Services, source: &Other, to: i64, limit: u64) -> Resu
         bytes += new;
         copied.times.extend(page.times);
         copied.purges = page.purges;
-        if next.is_none() || bytes >= BATCH.0 || batch.len() >= BATCH.1 {
+        if next.is_none() || bytes >= MAX_BATCH_BYTES || batch.len() >= MAX_BATCH_RECORDS {
             batch.reverse();
             came += batch.len() as u64;
             services.node.backfill(Backfill::Records(std::mem::take(&mut batch)));

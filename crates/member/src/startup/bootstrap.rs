@@ -15,7 +15,7 @@ use dolmen_types::{MemberId, hex_id};
 
 use super::messages::refused;
 use super::names::{JoinCheck, check_own_urls};
-use super::poll::{Founding, PAUSE, PolledMember, ask, ask_all, founder_report, given, reports};
+use super::poll::{Founding, MAX_PAUSE, PolledMember, ask, ask_all, founder_report, given, reports};
 use super::restore_tokens::Restored;
 use super::{force_new_cluster, misplaced, other_etcd};
 use crate::config::{Config, machine_config, own_urls};
@@ -163,7 +163,7 @@ pub async fn running_cluster(config: &Config, tls: Option<ClientTls>) -> Result<
         if running.is_some() || found.iter().all(Result::is_ok) || Instant::now() >= until {
             return without_us(config, running);
         }
-        tokio::time::sleep(PAUSE.1).await;
+        tokio::time::sleep(MAX_PAUSE).await;
     }
 }
 

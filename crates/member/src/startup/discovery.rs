@@ -140,8 +140,9 @@ fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
 
 // ---- registry ----
 
-/// Pause between two attempts: the first and the longest; it doubles each time.
-const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(256));
+/// Pause between two attempts. It doubles each time.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(2);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(256);
 
 /// The reason why this member cannot use the registry.
 #[derive(Debug, thiserror::Error)]
@@ -185,13 +186,13 @@ impl Registry {
         let urls: Vec<String> = config.advertise_peer.iter().map(ToString::to_string).collect();
         let own = format!("{}/members/{}", self.prefix(), member_id(&urls, &self.token));
         let value: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name)).collect();
-        let mut pause = RETRY.0;
+        let mut pause = FIRST_RETRY_PAUSE;
         loop {
             match self.register_and_wait(&client, &own, &value.join(",")).await {
                 Err(JoinError::Client(error)) => {
                     tracing::warn!(%error, backoff = ?pause, "retry connecting to discovery service");
                     tokio::time::sleep(pause).await;
-                    pause = RETRY.1.min(2 * pause);
+                    pause = MAX_RETRY_PAUSE.min(2 * pause);
                 }
                 met => return met,
             }

@@ -7,7 +7,7 @@ use dolmen_node::first_start::Answer;
 use dolmen_transport::PeerClient;
 use dolmen_types::MemberId;
 
-use super::poll::{NoAnswer, PAUSE, PolledMember, ask_all};
+use super::poll::{MAX_PAUSE, NoAnswer, PolledMember, ask_all};
 use crate::process::failure::Failure;
 
 /// How long to wait for members that are being restarted together with one that is to continue alone.
@@ -45,7 +45,7 @@ pub async fn check(
         if is_last || others.is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(PAUSE.1).await;
+        tokio::time::sleep(MAX_PAUSE).await;
     };
     let (what, next) = if marked {
         (

@@ -28,10 +28,13 @@ pub static WAITING: LazyLock<Arc<Conditions>> = LazyLock::new(Arc::default);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for a quorum to confirm the member that is asked.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between two rounds: the first, and the longest.
-pub const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
-/// Time before the first log line about waiting, and between further ones.
-const LOG_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(15));
+/// Pause between two rounds. It doubles each time.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+pub const MAX_PAUSE: Duration = Duration::from_millis(200);
+/// Time before the first log line about waiting.
+const FIRST_LOG_DELAY: Duration = Duration::from_secs(2);
+/// Time between further ones.
+const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Why there is no answer from a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,7 +86,7 @@ pub async fn ask<T>(
         let heard = founding.map(|founding| founding.startup_port.peer_reports()).unwrap_or_default();
         with_received_reports(&asked, found, &heard)
     };
-    let (mut pause, mut silent_until) = (PAUSE.0, Instant::now() + LOG_DELAYS.0);
+    let (mut pause, mut silent_until) = (FIRST_PAUSE, Instant::now() + FIRST_LOG_DELAY);
     loop {
         let mut found = ask_all(false).await;
         let mut verdict = decide(&given(&found));
@@ -126,10 +129,10 @@ pub async fn ask<T>(
                 remedy,
                 "not started yet: waiting for other members to say whether this one has been in the cluster before"
             );
-            silent_until = Instant::now() + LOG_DELAYS.1;
+            silent_until = Instant::now() + LOG_INTERVAL;
         }
         tokio::time::sleep(pause).await;
-        pause = PAUSE.1.min(2 * pause);
+        pause = MAX_PAUSE.min(2 * pause);
     }
 }
 

@@ -10,7 +10,7 @@ use dolmen_cli::shell::{self, Suggestion};
 use dolmen_transport::PeerClient;
 use dolmen_types::ClusterId;
 
-use super::poll::{PAUSE, PolledMember, reports};
+use super::poll::{MAX_PAUSE, PolledMember, reports};
 use crate::config::Config;
 
 /// A member that was restored from a backup repository, before its first start.
@@ -30,14 +30,14 @@ impl Restored<'_> {
             if !tokens.is_empty() {
                 return tokens;
             }
-            tokio::time::sleep(PAUSE.1).await;
+            tokio::time::sleep(MAX_PAUSE).await;
         }
     }
 
     /// The error message after [`Restored::differs_from_founder`]. All members name the latest state among them.
     pub async fn refusal(&self, mut tokens: BTreeSet<String>) -> String {
         // The others get the time to see this member's token, too.
-        tokio::time::sleep(3 * PAUSE.1).await;
+        tokio::time::sleep(3 * MAX_PAUSE).await;
         tokens.extend(self.other_tokens(true).await.into_iter().chain([self.token.to_owned()]));
         let order = |text: &&String| text.parse::<Token>().ok().map(|it| (it.revision, it.index, it.first_revision));
         let latest = tokens.iter().max_by_key(order).map_or(self.token, String::as_str);

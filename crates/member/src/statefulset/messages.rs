@@ -17,8 +17,10 @@ pub const CANNOT_START: &str = "this pod cannot start yet";
 /// The remedy for a transient problem.
 pub const NONE: &str = "no action needed; this is retried automatically";
 
-/// How long a wait lasts before it is logged, and the time between two equal lines.
-const LOG_DELAYS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(30));
+/// How long a wait lasts before it is logged.
+const FIRST_LOG_DELAY: Duration = Duration::from_secs(5);
+/// Time between two equal lines.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A reason and its remedy.
 pub type Notice = (String, String);
@@ -44,14 +46,14 @@ impl Notices {
     }
 
     pub fn log(&mut self, reason: String, remedy: String) {
-        if self.waits_since.get_or_insert_with(Instant::now).elapsed() >= LOG_DELAYS.0 {
+        if self.waits_since.get_or_insert_with(Instant::now).elapsed() >= FIRST_LOG_DELAY {
             self.log_now(reason, remedy);
         }
     }
 
     pub fn log_now(&mut self, reason: String, remedy: String) {
         let notice = (reason, remedy);
-        if self.last.as_ref().is_none_or(|(at, last)| *last != notice || at.elapsed() >= LOG_DELAYS.1) {
+        if self.last.as_ref().is_none_or(|(at, last)| *last != notice || at.elapsed() >= LOG_INTERVAL) {
             tracing::warn!(reason = notice.0, remedy = notice.1, "{}", self.message);
             self.last = Some((Instant::now(), notice));
         }

@@ -21,8 +21,10 @@ use crate::process::failure::{Failure, explained};
 const CERTIFICATE: &str = "ca.crt";
 const KEY: &str = "ca.key";
 
-/// Interval between reads of the Secret: before the first certificate, and afterwards.
-const INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// Interval between reads of the Secret before the first certificate.
+const FIRST_INTERVAL: Duration = Duration::from_millis(500);
+/// The same afterwards.
+const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Makes sure that the peer port can open. Until the Secret is read, a new pod uses a CA that nobody else knows.
 ///
@@ -48,7 +50,7 @@ pub async fn run(pod: Arc<Pod>) {
             Ok(()) => notices.clear(),
             Err((reason, remedy)) => notices.log(reason, remedy),
         }
-        tokio::time::sleep(if issuer.is_some() { INTERVAL.1 } else { INTERVAL.0 }).await;
+        tokio::time::sleep(if issuer.is_some() { INTERVAL } else { FIRST_INTERVAL }).await;
     }
 }
 

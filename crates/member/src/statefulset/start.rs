@@ -21,8 +21,10 @@ use crate::process::failure::Failure;
 use crate::startup::bootstrap::{self, Identity};
 use crate::startup::restore::{self, Prepared};
 
-/// Pause between two rounds: at first, and after the pod has begun to log why it waits.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+/// Pause between two rounds.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// The same after the pod has begun to log why it waits.
+const LONG_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before a repository is read again, which may download all of it.
 const RESTORE_PAUSE: Duration = Duration::from_secs(10);
 /// How long a member with data waits for the API before it starts without the record.
@@ -85,7 +87,7 @@ async fn confirm(pod: &Pod, own: ClusterId) -> Option<Record> {
     while let Some(other) = record.as_ref().map(|record| record.cluster).filter(|cluster| *cluster != own) {
         let (reason, remedy) = messages::other_cluster(&pod.set, own, other);
         notices.log(reason, remedy);
-        tokio::time::sleep(PAUSE.1).await;
+        tokio::time::sleep(LONG_PAUSE).await;
         // If the API does not answer, the record that was last read stays valid.
         record = pod.api.record().await.map_or(record, |map| map.record);
     }
@@ -166,7 +168,7 @@ impl Empty<'_> {
                 Next::RenewNonce => nonce = pod.volume.renew_nonce()?,
                 Next::Wait((reason, remedy)) => {
                     notices.log(reason, remedy);
-                    tokio::time::sleep(if notices.has_logged() { PAUSE.1 } else { PAUSE.0 }).await;
+                    tokio::time::sleep(if notices.has_logged() { LONG_PAUSE } else { FIRST_PAUSE }).await;
                 }
                 Next::Retry((reason, remedy)) => {
                     notices.log_now(reason, remedy);

@@ -51,9 +51,9 @@ const SERVER_FLAG: &str = "server-flag";
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval for checking the members.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Pause before restarting a member: the first and the longest; it doubles each time that the member ran for less than
-/// [`STABLE_UPTIME`].
-const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Pause before restarting a member. It doubles each time that the member ran for less than [`STABLE_UPTIME`].
+const FIRST_RESTART_PAUSE: Duration = Duration::from_secs(1);
+const MAX_RESTART_PAUSE: Duration = Duration::from_secs(30);
 /// A member that ran for this long counts as successfully started.
 const STABLE_UPTIME: Duration = Duration::from_secs(10);
 
@@ -276,7 +276,7 @@ struct Process {
 
 impl Process {
     fn new(child: Child) -> Self {
-        Self { child, started: Instant::now(), ended: None, pause: RESTART_BACKOFF.0 }
+        Self { child, started: Instant::now(), ended: None, pause: FIRST_RESTART_PAUSE }
     }
 
     /// The exit status, if it has ended since the last call.
@@ -288,9 +288,9 @@ impl Process {
         if status.is_some() {
             self.ended = Some(Instant::now());
             self.pause = if self.started.elapsed() > STABLE_UPTIME {
-                RESTART_BACKOFF.0
+                FIRST_RESTART_PAUSE
             } else {
-                (2 * self.pause).min(RESTART_BACKOFF.1)
+                (2 * self.pause).min(MAX_RESTART_PAUSE)
             };
         }
         Ok(status)
@@ -436,7 +436,7 @@ mod tests {
             process.pause
         };
         let start = || Process::new(std::process::Command::new("true").spawn().expect("there is such a program"));
-        assert_eq!(ended(start()), 2 * RESTART_BACKOFF.0);
-        assert_eq!(ended(Process { pause: RESTART_BACKOFF.1, ..start() }), RESTART_BACKOFF.1);
+        assert_eq!(ended(start()), 2 * FIRST_RESTART_PAUSE);
+        assert_eq!(ended(Process { pause: MAX_RESTART_PAUSE, ..start() }), MAX_RESTART_PAUSE);
     }
 }
