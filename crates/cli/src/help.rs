@@ -17,9 +17,6 @@ impl Tool {
     pub(crate) fn help_text(&self, path: &[&'static Command], flag: bool) -> String {
         let command = last(path);
         let mut text = String::new();
-        if let Some(present) = present_spelling(path) {
-            text.push_str(&format!("This is an old spelling of `dolmen {present}`.\n\n"));
-        }
         // In Dolmen's own commands, the examples follow the first paragraph. etcd's have them after the usage.
         let leads_with_examples = self.is_own(path) && !command.example.is_empty();
         if self.help == Help::Full || self.is_own(path) {
@@ -33,6 +30,9 @@ impl Tool {
                 text.push_str(&long);
                 text.push_str("\n\n");
             }
+        }
+        if let Some(present) = present_spelling(path) {
+            text.push_str(&format!("This is an old spelling of `dolmen {present}`.\n\n"));
         }
         if self.help == Help::Usage || command.run.is_some() || !self.children(path).is_empty() {
             text.push_str(&self.usage_with(path, flag, if leads_with_examples { "" } else { command.example }));
