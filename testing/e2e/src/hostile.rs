@@ -18,6 +18,7 @@ mod growing;
 mod hanging;
 mod idle_connections;
 mod large_requests;
+mod log_disk;
 mod lost_disk;
 mod memory;
 mod quota;
@@ -55,6 +56,9 @@ const SCENARIOS: &[Scenario] = &[
     disk::NEARLY,
     disk::NEEDED,
     disk::EXHAUSTED,
+    log_disk::MIGRATION,
+    log_disk::REPAIR,
+    log_disk::COMMITTED,
     lost_disk::REMOVED,
     lost_disk::FAILED,
     divergent::SCENARIO,

@@ -5,6 +5,7 @@
 
 mod install;
 mod lab;
+mod log_disk;
 mod migration;
 mod recovery;
 mod shadow;
@@ -29,6 +30,12 @@ const SCENARIOS: &[Scenario] = &[
     ("switch-unit", 3, migration::switch_unit),
     ("from-3.4", 1, migration::from_3_4),
     ("old-files", 1, migration::old_files),
+    ("log-disk-flag", 1, log_disk::by_flag),
+    ("log-disk-mount", 1, log_disk::by_mount),
+    ("log-disk-link", 1, log_disk::by_link),
+    ("log-disk-moved", 1, log_disk::moved_by_0_4_0),
+    ("log-disk-covered", 1, log_disk::covered_after_0_4_0),
+    ("log-disk-stale", 1, log_disk::stale_after_0_4_0),
     ("shadow", 3, shadow::guide),
     ("restore", 3, recovery::restore),
     ("restore-as-root", 1, recovery::restore_as_root),

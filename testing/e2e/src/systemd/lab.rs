@@ -61,6 +61,11 @@ impl Lab {
         self.numbers().try_for_each(|number| act(&self.on(number)).map(drop).map_err(|why| format!("m{number}: {why}")))
     }
 
+    /// Copies a file of the host to m1.
+    pub fn copy(&self, file: &Path, to: &str) -> Result {
+        run::text(self.script("copy", [1]).arg(file).arg(to)).map(drop)
+    }
+
     /// Copies a small folder from m1 to all machines.
     pub fn share(&self, folder: &str) -> Result {
         let archive = self.on(1).run(&format!("tar -cz -C {folder} . | base64"))?;
