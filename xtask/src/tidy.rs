@@ -108,7 +108,10 @@ const CRATES: &[Crate] = &[
     edge("admin", &["types", "proto", "kubernetes", "cli", "client"]),
     // `doctor` and `member` must not use `undo`, so that an edit of it compiles neither.
     edge("undo", &["types", "proto", "bolt", "kubernetes", "cli", "client", "admin"]),
-    edge("doctor", &["types", "proto", "bolt", "kubernetes", "tls", "cli", "client", "admin", "flags", "host"]),
+    edge(
+        "doctor",
+        &["types", "proto", "env", "bolt", "kubernetes", "tls", "cli", "client", "datadir", "admin", "flags", "host"],
+    ),
     edge("console", &["types", "proto", "kubernetes", "net", "cli", "client", "admin", "host", "undo", "doctor"]),
     edge("utl", &["types", "env", "bolt", "mvcc", "cli", "datadir"]),
     // It must not use `host`: under etcd's names, no command searches for a local cluster.

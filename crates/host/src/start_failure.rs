@@ -18,6 +18,8 @@ pub enum Reason {
     DataDirectory,
     /// The write-ahead log is damaged, or a file of it is missing.
     WalDamaged,
+    /// The write-ahead log is intact, but older than the member's other files, or not its own.
+    WrongWal,
     /// The data to import is from etcd 3.4 or older.
     EtcdTooOld,
     /// The data to import has a storage version that this release does not know.
@@ -62,9 +64,12 @@ impl Reason {
             Self::KubernetesApi => "cannot use the Kubernetes API",
             Self::Fork => "cannot found a separate cluster",
             Self::Restart => "cannot restart the process",
-            Self::DataDirectory | Self::WalDamaged | Self::EtcdTooOld | Self::EtcdTooNew | Self::V2Keys => {
-                "cannot start on the data directory"
-            }
+            Self::DataDirectory
+            | Self::WalDamaged
+            | Self::WrongWal
+            | Self::EtcdTooOld
+            | Self::EtcdTooNew
+            | Self::V2Keys => "cannot start on the data directory",
         }
     }
 }

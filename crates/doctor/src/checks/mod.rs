@@ -35,6 +35,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("reach.config", reach::config),
     ("reach.suspended", reach::suspended),
     ("host.data", host::running::data),
+    ("host.log_disk", host::log_disk::placement),
     ("host.restarts", host::running::restarts),
     ("host.api_server", host::api_server::connection),
     ("host.setup", host::running::setup),

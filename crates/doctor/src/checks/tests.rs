@@ -307,6 +307,8 @@ fn the_cause_is_named_first() {
         (|c| times_out(c, 3, 1), "pass"),
         (|c| times_out(c, 40, 20), "pass"),
         (|c| reports(c, Kind::Damage, Reason::Other, 1), "fail data.damage"),
+        (|c| reports(c, Kind::FilesMisplaced, Reason::Other, 1), "warn host.log_disk: m2"),
+        (|c| reports(c, Kind::FilesMisplaced, Reason::Log, 1), "fail host.log_disk: m2"),
         (|c| reports(c, Kind::FlagMismatch, Reason::PeerUrls, 1), "warn members.flags: m2 has another peer URL"),
         (
             |c| {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dolmen_bolt::{BoltReader, Error};
+use dolmen_datadir::{Layout, Misplaced, misplaced};
+use dolmen_env::RealDisk;
 use dolmen_host::processes::{Holder, Process};
 use dolmen_host::{Local, host_root};
 use serde::Deserialize;
@@ -53,6 +55,8 @@ pub struct Data {
     pub holder: Option<Holder>,
     /// Data directories nearby that no process uses, the newest first.
     pub others: Vec<OtherData>,
+    /// What a migration by an earlier release has done to a mount or a link.
+    pub misplaced: Option<Misplaced>,
 }
 
 pub struct OtherData {
@@ -82,6 +86,7 @@ impl Data {
             database_bytes: database.metadata().ok().map(|file| file.len()),
             is_from_dolmen: dir.join("member/store").exists(),
             holder: holder(dir),
+            misplaced: misplaced(&RealDisk, &Layout::new(dir, Some(&wal))),
             others: unused.map(described).collect(),
             ..Data::default()
         };

@@ -23,16 +23,13 @@ pub struct Failure {
 
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
-        let of_data = matches!(
-            error,
-            StartError::Wal(WalError::Corrupt { .. } | WalError::Vanished { .. } | WalError::Replaced { .. })
-                | StartError::MissingLog { .. }
-                | StartError::OlderLog { .. }
-                | StartError::Machine(_)
-        );
-        let reason = match &error {
-            StartError::Wal(WalError::Corrupt { .. }) | StartError::MissingLog { .. } => Reason::WalDamaged,
-            _ => Reason::DataDirectory,
+        let (reason, of_data) = match &error {
+            StartError::Wal(WalError::Corrupt { .. }) | StartError::MissingLog { .. } => (Reason::WalDamaged, true),
+            StartError::Wal(WalError::Replaced { .. } | WalError::OtherOwner { .. }) | StartError::OlderLog { .. } => {
+                (Reason::WrongWal, true)
+            }
+            StartError::Wal(WalError::Vanished { .. }) | StartError::Machine(_) => (Reason::DataDirectory, true),
+            _ => (Reason::DataDirectory, false),
         };
         Self { reason, text: explained(&error), code: code(&error, of_data) }
     }

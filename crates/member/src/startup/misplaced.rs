@@ -15,11 +15,9 @@ use crate::process::failure::{EXIT_DATA, Failure};
 /// A message with the command that repairs this.
 pub fn refuse_covered_log(config: &Config, disk: &dyn Disk, layout: &Layout) -> Result<(), Failure> {
     match dolmen_datadir::misplaced(disk, layout).filter(|found| found.kind == Misplacement::Covered) {
-        Some(found) => Err(Failure {
-            reason: start_failure::Reason::DataDirectory,
-            text: describe(config, &found),
-            code: EXIT_DATA,
-        }),
+        Some(found) => {
+            Err(Failure { reason: start_failure::Reason::WrongWal, text: describe(config, &found), code: EXIT_DATA })
+        }
         None => Ok(()),
     }
 }

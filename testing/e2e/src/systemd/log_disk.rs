@@ -87,17 +87,17 @@ fn upgrade(machine: &Terminal) -> Result<String> {
     machine.run("mv /usr/bin/dolmen.new /usr/bin/dolmen")
 }
 
-/// The finding of doctor, which must have this status.
-fn finding(machine: &Terminal, status: &str) -> Result<Value> {
+/// The finding of a check of doctor, which must have this status.
+fn finding(machine: &Terminal, check: &str, status: &str) -> Result<Value> {
     let (_, report) = machine.attempt("dolmen doctor -w json 2>/dev/null")?;
     let parsed: Value = serde_json::from_str(&report).map_err(|error| format!("{error}: {report}"))?;
     let mut findings = parsed["findings"].as_array().into_iter().flatten();
-    let found = findings.find(|finding| finding["check"] == "machine.log_disk" && finding["status"] == status);
-    found.cloned().ok_or_else(|| format!("machine.log_disk is not {status}: {report}"))
+    let found = findings.find(|finding| finding["check"] == check && finding["status"] == status);
+    found.cloned().ok_or_else(|| format!("{check} is not {status}: {report}"))
 }
 
-fn repair(lab: &Lab, machine: &Terminal, status: &str) -> Result {
-    let found = finding(machine, status)?;
+fn repair(lab: &Lab, machine: &Terminal, check: &str, status: &str) -> Result {
+    let found = finding(machine, check, status)?;
     let command = found["command"].as_str().ok_or_else(|| format!("no command in {found}"))?;
     machine.run(&format!("systemctl stop etcd && ({command}) && systemctl start etcd"))?;
     check_on_disk(lab, "dolmen")
@@ -106,11 +106,11 @@ fn repair(lab: &Lab, machine: &Terminal, status: &str) -> Result {
 pub fn moved_by_0_4_0(lab: &Lab) -> Result {
     let machine = migrate_with_0_4_0(lab)?;
     upgrade(&machine)?;
-    finding(&machine, "warn")?;
+    finding(&machine, "host.log_disk", "warn")?;
     machine.run("systemctl restart etcd")?;
     lab.write()?;
     prints(&machine, "curl -s http://127.0.0.1:2379/dolmen/v1/conditions", "FilesMisplaced")?;
-    repair(lab, &machine, "warn")
+    repair(lab, &machine, "host.log_disk", "warn")
 }
 
 pub fn covered_after_0_4_0(lab: &Lab) -> Result {
@@ -119,7 +119,7 @@ pub fn covered_after_0_4_0(lab: &Lab) -> Result {
     lab.power("reboot", [1])?;
     machine.attempt("systemctl is-system-running --wait")?;
     prints(&machine, "systemctl show -P ExecMainStatus etcd", "65")?;
-    repair(lab, &machine, "fail")
+    repair(lab, &machine, "reach.local", "fail")
 }
 
 pub fn stale_after_0_4_0(lab: &Lab) -> Result {
@@ -130,7 +130,9 @@ pub fn stale_after_0_4_0(lab: &Lab) -> Result {
     lab.check_keys(&machine)?;
     upgrade(&machine)?;
     machine.run("systemctl restart etcd")?;
-    if let Some(command) = finding(&machine, "fail")?["command"].as_str().filter(|it| it.contains("mount")) {
+    if let Some(command) =
+        finding(&machine, "host.log_disk", "fail")?["command"].as_str().filter(|it| it.contains("mount"))
+    {
         return Err(format!("both logs are stale, but doctor advises {command}"));
     }
     machine.run(&format!(

@@ -7,6 +7,7 @@ pub mod api_server;
 mod certificates;
 mod data;
 mod files;
+pub mod log_disk;
 mod member;
 mod membership;
 mod peers;
@@ -35,6 +36,7 @@ const ANY: &[State] = &[State::Down, State::Silent, State::Refusing, State::Disc
 /// The causes, each with the states that it can explain, in the order in which they occur during startup. The first
 /// match is reported.
 const CAUSES: &[(&[State], Cause)] = &[
+    (UNANSWERED, log_disk::covered),
     (UNANSWERED, files::unmounted),
     (DOWN, supervisor::unit),
     (DOWN, supervisor::pod),
@@ -51,6 +53,7 @@ const CAUSES: &[(&[State], Cause)] = &[
     (DOWN, files::missing),
     (UNANSWERED, data::locked),
     (DOWN, supervisor::limits),
+    (DOWN, log_disk::refused),
     (DOWN, data::version),
     (ANY, membership::copied),
     (ANY, membership::other_cluster),

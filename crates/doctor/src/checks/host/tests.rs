@@ -79,6 +79,14 @@ fn a_failed_start_of_dolmen_is_known_by_its_reason_or_by_the_words_of_older_rele
 }
 
 #[test]
+fn no_command_replaces_a_member_whose_log_may_be_on_another_disk() {
+    let mut cluster = cluster(REFUSED, &[r#"{"level":"error","msg":"other words","reason":"wrong-wal"}"#], None);
+    cluster.connections.peers[0].has_leader = Some(true);
+    assert_says(&cluster, "the right disk");
+    assert_eq!(diagnosis(&cluster).unwrap().command, "");
+}
+
+#[test]
 fn data_is_replaced_only_if_the_others_have_a_quorum() {
     let mut cluster = cluster(REFUSED, &["panic: freepages"], None);
     assert_says(&cluster, "delete nothing");
