@@ -80,6 +80,12 @@ pub const STAGES: &[Stage] = &[
         run: runner::slow,
     },
     Stage {
+        name: "program-tests",
+        what: "the unit tests of the scenarios, benchmarks, fuzz targets and load generator",
+        needs: &[],
+        run: runner::of_scenario_programs,
+    },
+    Stage {
         name: "go-tests",
         what: "the Rust tests that need Go, such as etcd's raft scripts",
         needs: &[Need::Go],

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use crate::builds::Packages;
 use crate::run::{self, Result};
 use crate::{builds, plan};
 
@@ -17,22 +18,27 @@ const QUICK_MODULES: [&str; 3] = ["compat::", "released::", "starts::"];
 /// Most tests wait for sockets, disks or timers.
 const TESTS_PER_CORE: usize = 2;
 
-/// Runs all tests that neither [`slow`] nor [`needing_go`] runs.
+/// Runs the tests of the product that neither [`slow`] nor [`needing_go`] runs.
 pub fn quick() -> Result {
     let programs = integration_programs();
     let mut targets = vec!["--lib", "--bins"];
     targets.extend(programs.iter().map(String::as_str).filter(|program| *program != PROCESS_TESTS));
-    plan::all([tests(&targets, &[]), tests(&[PROCESS_TESTS], &QUICK_MODULES)])
+    plan::all([tests(Packages::Product, &targets, &[]), tests(Packages::Product, &[PROCESS_TESTS], &QUICK_MODULES)])
 }
 
 /// Runs the process tests that [`quick`] leaves out.
 pub fn slow() -> Result {
-    tests(&[PROCESS_TESTS], QUICK_MODULES.map(|module| ["--skip", module]).as_flattened())
+    tests(Packages::Product, &[PROCESS_TESTS], QUICK_MODULES.map(|module| ["--skip", module]).as_flattened())
 }
 
 /// Runs the tests that are marked as needing Go.
 pub fn needing_go() -> Result {
-    tests(&["--tests"], &["--ignored"])
+    tests(Packages::Product, &["--tests"], &["--ignored"])
+}
+
+/// Runs the unit tests of the programs that scenarios and measurements run.
+pub fn of_scenario_programs() -> Result {
+    tests(Packages::ScenarioPrograms, &[], &[])
 }
 
 /// Runs the tests of the crate in the folder `name`. `filters` are arguments of a test program.
@@ -79,15 +85,15 @@ pub fn test_threads() -> String {
 }
 
 /// Runs and counts tests. `targets` are arguments of Cargo, and `filters` of a test program.
-fn tests(targets: &[&str], filters: &[&str]) -> Result {
+fn tests(packages: Packages, targets: &[&str], filters: &[&str]) -> Result {
     let threads = test_threads();
     if run::text(&mut run::cargo(["nextest", "--version"])).is_err() {
-        return run::run(builds::test()?.args(targets).args(["--", &threads]).args(filters));
+        return run::run(builds::test(packages)?.args(targets).args(["--", &threads]).args(filters));
     }
     // Its place does not depend on Cargo's target folder.
     let report = run::root().join("target/nextest/default/junit.xml");
     let _absent = std::fs::remove_file(&report);
-    let mut nextest = builds::nextest()?;
+    let mut nextest = builds::nextest(packages)?;
     nextest.args(["--profile=default", &threads]).args(targets).arg("--").args(filters);
     let ended = run::watch(&mut nextest, None, &mut |line| println!("{line}"))?;
     let outcome = ended.ok(&nextest).map_err(|_| "`cargo nextest run` failed".to_owned());

@@ -1,5 +1,6 @@
 //! `cargo xtask test`: the checks that need only Rust and a C compiler, and no root.
 
+use crate::builds::Packages;
 use crate::plan::{self, BUILD, Need, Stage};
 use crate::run::{self, Result};
 use crate::{builds, runner, tidy};
@@ -16,7 +17,7 @@ pub const STAGES: &[Stage] = &[
         name: BUILD,
         what: "compile the tests",
         needs: &[],
-        run: || run::run(builds::test()?.args(["-q", "--tests", "--no-run"])),
+        run: || run::run(builds::test(Packages::Product)?.args(["-q", "--tests", "--no-run"])),
     },
     Stage {
         name: "tests",
@@ -28,7 +29,7 @@ pub const STAGES: &[Stage] = &[
         name: "doctests",
         what: "the examples in the API documentation",
         needs: &[Need::Build],
-        run: || run::run(builds::test()?.args(["-q", "--doc"])),
+        run: || run::run(builds::test(Packages::Product)?.args(["-q", "--doc"])),
     },
 ];
 

@@ -1,6 +1,6 @@
 //! The one build that the Rust tests and the process scenarios share.
 //!
-//! Every command uses the profile `ci` and selects the whole workspace with its dev-dependencies, so Cargo resolves the
+//! Every command uses the profile `ci` and selects packages that turn on all features of the workspace, so Cargo resolves the
 //! same features and compiles nothing twice. The dependencies are optimized. The workspace's own crates have assertions
 //! and overflow checks, and compile incrementally unless `CARGO_INCREMENTAL` is 0.
 
@@ -34,6 +34,34 @@ const UNOPTIMIZED: &[&str] = &[
 /// The packages without a library. Together they turn on every feature that the workspace does.
 const PROGRAMS: &[&str] = &["dolmen", "dolmen-bench", "dolmen-e2e", "dolmen-fuzz", "dolmen-load", "xtask"];
 
+/// The programs that only scenarios and measurements run. The tests of the product compile without them.
+const SCENARIO_PROGRAMS: &[&str] = &["dolmen-bench", "dolmen-e2e", "dolmen-fuzz", "dolmen-load"];
+
+/// Whose tests to build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Packages {
+    /// All but the programs that scenarios and measurements run.
+    Product,
+    /// Only those programs. They have no other tests than their own unit tests.
+    ScenarioPrograms,
+}
+
+impl Packages {
+    /// The arguments of Cargo that select them. Both selections turn on the same features, through `xtask`.
+    fn selection(self) -> Vec<String> {
+        match self {
+            Self::Product => {
+                let excluded = SCENARIO_PROGRAMS.iter().map(|name| format!("--exclude={name}"));
+                ["--workspace".to_owned()].into_iter().chain(excluded).collect()
+            }
+            Self::ScenarioPrograms => {
+                let programs = PROGRAMS.iter().map(|name| format!("--package={name}"));
+                programs.chain(SCENARIO_PROGRAMS.iter().map(|name| format!("--bin={name}"))).collect()
+            }
+        }
+    }
+}
+
 /// The example that the Go tests of bbolt files run. Selecting an example also turns on the dev-dependencies' features.
 pub const BOLT: &str = "bolt";
 
@@ -45,12 +73,14 @@ pub fn cargo(subcommand: &str) -> Result<Command> {
     with_settings(run::cargo([subcommand, "--profile", PROFILE]))
 }
 
-/// `cargo test` for the whole workspace.
+/// `cargo test` for these packages.
 ///
 /// # Errors
 /// Like [`cargo`].
-pub fn test() -> Result<Command> {
-    with_settings(run::cargo(["test", "--profile", PROFILE, "--workspace", "--no-fail-fast"]))
+pub fn test(packages: Packages) -> Result<Command> {
+    let mut cargo = cargo("test")?;
+    cargo.arg("--no-fail-fast").args(packages.selection());
+    Ok(cargo)
 }
 
 /// `cargo test` for one test program, on the build of [`test`]. `target` is `--lib`, `--bin=NAME` or `--test=NAME`.
@@ -67,14 +97,18 @@ pub fn test_of(package: &str, target: &str) -> Result<Command> {
 ///
 /// # Errors
 /// Like [`cargo`].
-pub fn nextest() -> Result<Command> {
-    with_settings(run::cargo(["nextest", "run", "--cargo-profile", PROFILE, "--workspace", "--no-fail-fast"]))
+pub fn nextest(packages: Packages) -> Result<Command> {
+    let mut cargo = with_settings(run::cargo(["nextest", "run", "--cargo-profile", PROFILE, "--no-fail-fast"]))?;
+    cargo.args(packages.selection());
+    Ok(cargo)
 }
 
 /// A profile can override all dependencies at once, but the workspace's packages only by name. Overriding the
 /// dependencies instead would also optimize build scripts and procedural macros, which takes minutes.
 fn with_settings(mut cargo: Command) -> Result<Command> {
     let listed = run::text(&mut run::cargo(["tree", "--workspace", "--depth=0", "--prefix=none"]))?;
+    // The compiler's defaults, which the profile would otherwise lose by inheriting from `release`.
+    let units = if std::env::var("CARGO_INCREMENTAL").is_ok_and(|value| value == "0") { 16 } else { 256 };
     let mut settings = String::new();
     for package in listed.lines().filter_map(|line| line.split_whitespace().next()) {
         let level = u8::from(!UNOPTIMIZED.contains(&package));
@@ -82,7 +116,8 @@ fn with_settings(mut cargo: Command) -> Result<Command> {
         let debug = if matches!(package, "dolmen" | "dolmen-member") { "line-tables-only" } else { "none" };
         settings += &format!(
             "[profile.{PROFILE}.package.{package}]\n\
-             opt-level = {level}\ndebug = \"{debug}\"\ndebug-assertions = true\noverflow-checks = true\n"
+             opt-level = {level}\ncodegen-units = {units}\n\
+             debug = \"{debug}\"\ndebug-assertions = true\noverflow-checks = true\n"
         );
     }
     let file = run::target().join("workspace-profile.toml");
@@ -145,8 +180,12 @@ mod tests {
             run::text(tree.args(selection)).expect("cargo tree").replace(" (*)", "")
         };
         let all = features(vec!["--workspace".into()]);
-        let some = features(PROGRAMS.iter().map(|name| format!("--package={name}")).collect());
-        let other: Vec<&str> = some.lines().filter(|line| !all.contains(line)).collect();
-        assert!(other.is_empty(), "add a dev-dependency to xtask that turns on the missing features of {other:?}");
+        for selection in
+            [PROGRAMS.iter().map(|name| format!("--package={name}")).collect(), Packages::Product.selection()]
+        {
+            let some = features(selection);
+            let other: Vec<&str> = some.lines().filter(|line| !all.contains(line)).collect();
+            assert!(other.is_empty(), "add a dev-dependency to xtask that turns on the missing features of {other:?}");
+        }
     }
 }
