@@ -1,7 +1,7 @@
 //! The state of this member's free space. The services that check the disk and the quota record it here; the node and
 //! the API layer act on it.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use dolmen_env::BallastLevel;
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ impl DiskSpace {
     }
 }
 
-/// The result of the latest check of free disk space and of the quota.
+/// The result of the latest check of the member's files, of free disk space and of the quota.
 pub(crate) struct Disk {
     space: AtomicU8,
     pub(crate) ballast: Mutex<BallastLevel>,
@@ -54,6 +54,8 @@ pub(crate) struct Disk {
     full_in: AtomicU64,
     /// The share of its size limit that history may use, in thousandths.
     history: AtomicU64,
+    /// See [`crate::Handle::has_lost_files`].
+    pub(crate) has_lost_files: AtomicBool,
 }
 
 impl Default for Disk {
@@ -65,6 +67,7 @@ impl Default for Disk {
             spare: AtomicU64::new(u64::MAX),
             full_in: AtomicU64::new(0),
             history: AtomicU64::new(1000),
+            has_lost_files: AtomicBool::new(false),
         }
     }
 }

@@ -48,7 +48,8 @@ pub mod peers;
 mod reads;
 mod removals;
 pub mod request;
-pub mod shared;
+pub mod role;
+mod shared;
 pub mod stall;
 mod start;
 pub mod wal_steps;
@@ -71,6 +72,7 @@ pub use node::{
 };
 pub use peers::{NoStreams, PeerAddress, PeerReceiver, PeerSender, RaftSink};
 pub use request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sender, Sink, Submission};
+pub use role::Role;
 pub use shared::{Agreement, Handle, Shared, SlowApply, Status};
 pub use stall::Stall;
 pub use start::{

@@ -128,10 +128,7 @@ pub struct Config {
     pub tick_nanos: u64,
     pub election_ticks: usize,
     pub pre_vote: bool,
-    /// Whether this member serves clients while it is a learner.
-    pub read_replica: bool,
-    /// Whether this member only follows: it refuses proposals. As a read replica it is a learner, and never campaigns.
-    pub shadow: bool,
+    pub role: crate::Role,
     /// A leader hands over to a healthy voter with a higher priority.
     pub leader_priority: i32,
     /// Number of applied entries between raft snapshots (positions at which the WAL can be truncated).
@@ -174,7 +171,7 @@ pub struct Config {
 impl Config {
     /// Whether this is a client shadow: the only member of its own log, whose entries mirror etcd.
     pub fn mirrors(&self) -> bool {
-        self.shadow && !self.read_replica
+        self.role == crate::Role::ClientShadow
     }
 
     /// Default of [`Config::apply_bytes_per_turn`]: about a millisecond's work.

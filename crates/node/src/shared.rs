@@ -30,6 +30,7 @@ use crate::metrics::{Counter, Metrics};
 use crate::node::Input;
 use crate::peers::{PeerSender, RaftSink};
 use crate::request::{ReplyAddress, Request, Submission};
+use crate::role::Role;
 use crate::stall::Stall;
 
 /// The state of a node. Each field is the newest published value, so fields may differ slightly in age.
@@ -43,7 +44,7 @@ pub struct Status {
     pub committed: Index,
     pub applied: Index,
     pub is_learner: bool,
-    /// A learner that serves clients; see [`crate::Config::read_replica`].
+    /// A learner that serves clients; see [`Role::serves_as_learner`].
     pub is_read_replica: bool,
 }
 
@@ -104,8 +105,7 @@ pub struct Shared {
     marked: AtomicU64,
     logged: AtomicU64,
     learner: AtomicBool,
-    read_replica: bool,
-    shadow: bool,
+    role: Role,
     /// The peers whose process did not run Dolmen when it last connected.
     etcd_peers: RwLock<BTreeSet<MemberId>>,
     /// See [`Shared::lags`].
@@ -138,13 +138,8 @@ pub struct Shared {
     table_changes: Arc<TableChanges>,
     agreement: AtomicU8,
     withholds_snapshots: AtomicBool,
-    timeline: RwLock<Option<Timeline>>,
-    /// A copy for the transport, which asks for each message; 0 if there is none.
-    timeline_id: AtomicU64,
-    timeline_conflicts: RwLock<Vec<String>>,
+    timeline: TimelineState,
     disk: Disk,
-    /// See [`Handle::has_lost_files`].
-    has_lost_files: AtomicBool,
     chain: Mutex<ChainPoints>,
     slow_applies: Mutex<Vec<SlowApply>>,
     reader: RwLock<dolmen_mvcc::Reader>,
@@ -160,14 +155,22 @@ pub struct Shared {
     pub(crate) inbox: Inbox,
 }
 
+/// The member's timeline, and its conflicts with others.
+#[derive(Default)]
+struct TimelineState {
+    own: RwLock<Option<Timeline>>,
+    /// A copy for the transport, which asks for each message; 0 if there is none.
+    id: AtomicU64,
+    conflicts: RwLock<Vec<String>>,
+}
+
 impl Shared {
     /// `incarnation`: milliseconds of the wall clock at start; ids of different starts must differ.
     pub(crate) fn new(
         member_id: MemberId,
         cluster_id: ClusterId,
         incarnation: u64,
-        read_replica: bool,
-        shadow: bool,
+        role: Role,
         machine: &Machine,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -180,8 +183,7 @@ impl Shared {
             marked: AtomicU64::new(0),
             logged: AtomicU64::new(0),
             learner: AtomicBool::new(false),
-            read_replica,
-            shadow,
+            role,
             etcd_peers: RwLock::default(),
             lags: AtomicBool::new(false),
             log_hangs: AtomicBool::new(false),
@@ -206,11 +208,8 @@ impl Shared {
             table_changes: machine.table_changes().clone(),
             agreement: AtomicU8::new(Agreement::Agrees as u8),
             withholds_snapshots: AtomicBool::new(false),
-            timeline: RwLock::default(),
-            timeline_id: AtomicU64::new(0),
-            timeline_conflicts: RwLock::default(),
+            timeline: TimelineState::default(),
             disk: Disk::default(),
-            has_lost_files: AtomicBool::new(false),
             chain: Mutex::default(),
             slow_applies: Mutex::default(),
             reader: RwLock::new(machine.store().reader()),
@@ -312,7 +311,7 @@ impl Shared {
     }
 
     pub(crate) fn has_lost_files(&self) -> bool {
-        self.has_lost_files.load(Ordering::Relaxed)
+        self.disk.has_lost_files.load(Ordering::Relaxed)
     }
 
     pub(crate) fn ballast_level(&self) -> BallastLevel {
@@ -373,13 +372,13 @@ impl Shared {
     }
 
     pub(crate) fn set_timeline(&self, timeline: Option<Timeline>) {
-        self.timeline_id.store(timeline.as_ref().map_or(0, |timeline| timeline.id.get()), Ordering::Relaxed);
-        *self.timeline.write() = timeline;
+        self.timeline.id.store(timeline.as_ref().map_or(0, |timeline| timeline.id.get()), Ordering::Relaxed);
+        *self.timeline.own.write() = timeline;
     }
 
     /// The id of [`Handle::timeline`].
     pub fn timeline_id(&self) -> Option<TimelineId> {
-        TimelineId::new(self.timeline_id.load(Ordering::Relaxed))
+        TimelineId::new(self.timeline.id.load(Ordering::Relaxed))
     }
 
     pub(crate) fn set_auth(&self, auth: Auth) {
@@ -500,7 +499,7 @@ impl Handle {
             committed: Index::new(shared.committed.load(Ordering::Relaxed)),
             applied: Index::new(shared.applied.load(Ordering::Relaxed)),
             is_learner,
-            is_read_replica: is_learner && shared.read_replica,
+            is_read_replica: is_learner && shared.role.serves_as_learner(),
         }
     }
 
@@ -557,17 +556,17 @@ impl Handle {
 
     /// The history that this member belongs to. `None` until it has joined, and until a leader has committed one.
     pub fn timeline(&self) -> Option<Timeline> {
-        self.shared.timeline.read().clone()
+        self.shared.timeline.own.read().clone()
     }
 
     /// For each member that was found in another timeline, a description of both for operators.
     pub fn timeline_conflicts(&self) -> Vec<String> {
-        self.shared.timeline_conflicts.read().clone()
+        self.shared.timeline.conflicts.read().clone()
     }
 
     /// Records what [`Handle::timeline_conflicts`] returns.
     pub fn set_timeline_conflicts(&self, conflicts: Vec<String>) {
-        *self.shared.timeline_conflicts.write() = conflicts;
+        *self.shared.timeline.conflicts.write() = conflicts;
     }
 
     /// The result of the last comparison with other members.
@@ -669,7 +668,7 @@ impl Handle {
 
     /// Halts the node because its files were removed; see [`Input::Halt`].
     pub fn halt_without_files(&self) {
-        self.shared.has_lost_files.store(true, Ordering::Relaxed);
+        self.shared.disk.has_lost_files.store(true, Ordering::Relaxed);
         self.shared.inbox.push(Input::Halt);
     }
 
@@ -764,14 +763,14 @@ impl Handle {
         self.members().members.keys().any(|id| self.shared.etcd_peers.read().contains(id))
     }
 
-    /// See [`crate::Config::shadow`].
+    /// See [`Role::is_shadow`].
     pub fn is_shadow(&self) -> bool {
-        self.shared.shadow
+        self.shared.role.is_shadow()
     }
 
     /// See [`crate::Config::mirrors`].
     pub fn mirrors(&self) -> bool {
-        self.shared.shadow && !self.shared.read_replica
+        self.shared.role == Role::ClientShadow
     }
 
     /// Whether this member has priority for making backups. The leader that a shadow follows runs etcd, and makes none.
@@ -854,6 +853,6 @@ impl RaftSink for Handle {
     }
 
     fn descends_from(&self, timeline: TimelineId) -> bool {
-        self.shared.timeline.read().as_ref().is_some_and(|own| own.ancestors.contains(&timeline))
+        self.shared.timeline.own.read().as_ref().is_some_and(|own| own.ancestors.contains(&timeline))
     }
 }

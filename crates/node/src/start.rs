@@ -16,6 +16,7 @@ use prost::Message;
 use crate::alone::{self, Marker};
 use crate::identity::{cluster_id, timeline_id};
 use crate::node::{Config, Node, Parts};
+use crate::role::Role;
 use crate::shared::Shared;
 
 /// The term of a new cluster's first entries, in which no votes are cast.
@@ -213,14 +214,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
         drop(Wal::create(disk.clone(), layout.log(), metadata, options.wal)?);
     }
     let (wal, begin) = open_log(&disk, options, &config, &mut machine, now)?;
-    let shared = Shared::new(
-        config.member_id,
-        config.cluster_id,
-        config.incarnation,
-        config.read_replica,
-        config.shadow,
-        &machine,
-    );
+    let shared = Shared::new(config.member_id, config.cluster_id, config.incarnation, config.role, &machine);
     let InitialRaftState { storage, hard_state, marked } = begin;
     let raft = RawNode::new(&raft_config(&config, machine.applied()), storage)
         .map_err(|error| StartError::Raft(error.to_string()))?;
@@ -402,7 +396,7 @@ fn raft_config(config: &Config, applied: Index) -> dolmen_raft::Config {
         step_down_on_removal: true,
         durable_candidacies: true,
         apply_ahead: true,
-        never_campaigns: config.shadow && !config.mirrors(),
+        never_campaigns: config.role == Role::LearnerShadow,
         seed: config.seed,
         ..dolmen_raft::Config::new(config.member_id.get())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dolmen_env::RealClock;
 use dolmen_net::ClientTls;
-use dolmen_node::{Bootstrap, Handle, Layout, StartOptions};
+use dolmen_node::{Bootstrap, Handle, Layout, Role, StartOptions};
 use dolmen_transport::{PeerClient, Transport};
 
 use crate::config::{Config, machine_config};
@@ -34,8 +34,12 @@ pub fn node_config(config: &Config, identity: &Identity) -> dolmen_node::Config 
         tick_nanos: config.heartbeat.as_nanos() as u64,
         election_ticks: (config.election.as_millis() / config.heartbeat.as_millis().max(1)) as usize,
         pre_vote: config.pre_vote,
-        read_replica: config.read_replica,
-        shadow: config.shadow.is_some(),
+        role: match (&config.shadow, config.read_replica) {
+            (None, false) => Role::Member,
+            (None, true) => Role::ReadReplica,
+            (Some(_), true) => Role::LearnerShadow,
+            (Some(_), false) => Role::ClientShadow,
+        },
         leader_priority: config.leader_priority,
         snapshot_count: config.snapshot_count,
         catch_up_entries: config.catch_up_entries,

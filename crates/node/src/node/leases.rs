@@ -265,7 +265,7 @@ impl Node {
     pub(super) fn take_over_leases(&mut self) {
         let leads = self.leads() && self.machine.applied_term() == self.raft_status().term;
         // At a shadow, only etcd expires leases.
-        if leads && !self.machine.lessor().is_primary() && !self.cx.config.shadow {
+        if leads && !self.machine.lessor().is_primary() && !self.cx.config.role.is_shadow() {
             // The previous leader may continue to renew leases until it notices that it has lost its quorum, which
             // takes up to two election timeouts; and after a transfer or the detected death of the leader, this member
             // may have been elected immediately.

@@ -170,8 +170,12 @@ impl Node {
         leaving.extend(gone.filter(|_| self.leadership.leader().is_some()).map(|peer| (until, peer)));
         let is_leaving = |id: &MemberId| leaving.iter().any(|(_, peer)| peer.id == *id);
         // etcd exits when any peer calls it removed, and a shadow's list may predate a restore of the cluster.
-        let removed =
-            membership.removed.iter().copied().filter(|id| !self.cx.config.shadow && !is_leaving(id)).collect();
+        let removed = membership
+            .removed
+            .iter()
+            .copied()
+            .filter(|id| !self.cx.config.role.is_shadow() && !is_leaving(id))
+            .collect();
         let told = peers.values().chain(leaving.iter().map(|(_, peer)| peer)).cloned().collect();
         *before = peers;
         self.cx.effects.peers = Some((told, removed));

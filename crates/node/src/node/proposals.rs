@@ -457,7 +457,7 @@ impl Node {
         let is_behind = self.is_behind();
         self.proposals.admission.set_paused(is_behind);
         let full = !self.proposals.has_capacity(sender, proposal.len());
-        let error = if self.cx.config.shadow && !(self.cx.config.mirrors() && kind == ProposeKind::Mirror) {
+        let error = if self.cx.config.role.is_shadow() && !(self.cx.config.mirrors() && kind == ProposeKind::Mirror) {
             // All proposals of clients and services pass through here, so this check covers them. Unless it leads, the
             // node itself only proposes its own name.
             RequestError::Learner

@@ -30,7 +30,7 @@ impl Node {
 
     /// Handles a tick.
     pub(super) fn check_replica(&mut self) {
-        if !self.cx.config.read_replica || !self.is_learner() {
+        if !self.cx.config.role.serves_as_learner() || !self.is_learner() {
             return;
         }
         let timeout = self.cx.config.election_ticks;

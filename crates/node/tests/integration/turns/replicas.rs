@@ -11,7 +11,8 @@ fn with_learner(read_replica: bool) -> (Group, u64) {
     let leader = group.elect(&[1, 2, 3]);
     let request = members::change(&group, leader, ConfChangeType::ConfChangeAddLearnerNode, LEARNER);
     group.submit(leader, request);
-    let settings = |config: &mut Config| config.read_replica = read_replica;
+    let role = if read_replica { dolmen_node::Role::ReadReplica } else { dolmen_node::Role::Member };
+    let settings = |config: &mut Config| config.role = role;
     group.members.insert(LEARNER, TestNode::begin(LEARNER, &SimDisk::new(4), group.now, Bootstrap::Join, &settings));
     ticks(&mut group, 3);
     assert_eq!(known_leader(&group), leader);
