@@ -2,8 +2,8 @@
 //! replace all three and replay a run from one seed.
 //!
 //! * [`Disk`] and [`DiskFile`]: the few file system operations that the log and the store need. [`RealDisk`] is the operating
-//!   system. [`SimDisk`] keeps synced and unsynced bytes apart, loses power in every way a real disk can, and fails on
-//!   demand.
+//!   system. `SimDisk`, with the feature `sim`, keeps synced and unsynced bytes apart, loses power in every way a real
+//!   disk can, and fails on demand.
 //! * [`BallastDisk`]: holds space back, and releases it when the disk is full.
 //! * [`Mapping`]: a mapped file that knows whether reading a part of it would wait for the disk.
 //! * [`Mono`]: a monotonic instant in nanoseconds. The driver passes it in; the core never asks for the time.
@@ -23,7 +23,9 @@ mod priority;
 mod real;
 mod rng;
 mod shortage;
+#[cfg(any(test, feature = "sim"))]
 mod sim_disk;
+#[cfg(any(test, feature = "sim"))]
 mod sim_image;
 mod write_behind;
 
@@ -37,6 +39,7 @@ pub use priority::lower_priority;
 pub use real::{PacedWriter, RealDisk};
 pub use rng::Rng;
 pub use shortage::is_shortage;
+#[cfg(any(test, feature = "sim"))]
 pub use sim_disk::{Fault, PowerLoss, SimDisk};
 pub use write_behind::write_behind;
 
