@@ -42,11 +42,11 @@
 //! (`docs/internals/adr/0020-members-report-conditions.md`).
 //!
 //! **Space.** Writes that grow the store need room, both under the quota and on disk. `crates/api/src/request/space.rs`
-//! classifies a write once and checks both, and prefix quotas, at the edge; `crates/member/src/services/space.rs`
+//! classifies a write once and checks both, and prefix quotas, at the edge; `crates/member/src/services/nospace_alarm.rs`
 //! raises and clears the alarm. A failed allocation takes space from `crates/env/src/ballast.rs`.
 //! `crates/member/src/services/disk` watches that and the member's files, `crates/node/src/disk_space.rs` decides, and
 //! `crates/api/src/state/suspension.rs` stops serving (`docs/internals/adr/0023-serve-until-space-runs-out.md`). Under
-//! Kubernetes, `crates/member/src/services/quota.rs` compacts early and measures the newest records, and
+//! Kubernetes, `crates/member/src/services/quota_protection.rs` compacts early and measures the newest records, and
 //! `crates/api/src/reserve` decides which writes may exceed it
 //! (`docs/internals/adr/0017-a-reserve-above-the-quota.md`).
 //!

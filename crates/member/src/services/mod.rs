@@ -1,6 +1,6 @@
 //! Services: everything a member does on its own initiative while it runs.
 //!
-//! Each one is a module with a loop, and a line in [`start`]. Requests wait only for [`quota`], and only [`backup`] keeps
+//! Each one is a module with a loop, and a line in [`start`]. Requests wait only for [`quota_protection`], and only [`backup`] keeps
 //! state across restarts (`backups.json`). They share the runtime of the main thread: long computations and reads go to
 //! `spawn_blocking`, after [`Services::heavy_turn`].
 //!
@@ -21,11 +21,11 @@
 //! | [`newcomers`] | every member | tells members that wait for their first start what this one knows of them |
 //! | [`history_backfill`] | every member | copies the history of another member where this one has none |
 //! | [`history_size`] | every member | thins out the history, or drops the oldest, when it exceeds its size |
-//! | [`quota`] | every member | compacts a nearly full store early, and finds the keys that fill it |
+//! | [`quota_protection`] | every member | compacts a nearly full store early, and finds the keys that fill it |
 //! | [`repair`] | every member | has damaged records of the store replaced by what others have |
 //! | [`scrub`] | every member | reads the whole store, slowly, to find such records |
 //! | [`slow_applies`] | every member | logs what took long to apply |
-//! | [`space`] | every member | raises NOSPACE for a full quota or disk, and lifts it again |
+//! | [`nospace_alarm`] | every member | raises NOSPACE for a full quota or disk, and lifts it again |
 //! | [`timeline`] | every member | commits the identity of the cluster's history, and reports members of another |
 //! | [`traces`] | every member | sends the spans of traced calls, where the flags ask for it; started by itself, as the edge needs it |
 //! | [`user_sync`] | every member | reports or applies changes in the folder of `--initial-users`; started by itself, too |
@@ -46,11 +46,11 @@ mod history_size;
 pub mod initial_users;
 mod marks;
 mod newcomers;
-mod quota;
+pub mod nospace_alarm;
+mod quota_protection;
 pub mod repair;
 mod scrub;
 mod slow_applies;
-pub mod space;
 pub mod timeline;
 pub mod traces;
 pub mod user_sync;
@@ -107,8 +107,8 @@ pub fn start(
     tokio::spawn(repair::run(services.clone(), damage.clone()));
     tokio::spawn(scrub::run(services.clone(), damage, config.scrub_interval));
     tokio::spawn(slow_applies::run(services.clone(), config.slow_apply));
-    tokio::spawn(space::run(services.clone(), space::Limits::of(config), reserve.clone()));
-    quota::start(config, &services, reserve);
+    tokio::spawn(nospace_alarm::run(services.clone(), nospace_alarm::Limits::of(config), reserve.clone()));
+    quota_protection::start(config, &services, reserve);
     tokio::spawn(timeline::run(services.clone(), founded));
     tokio::spawn(v2_writes::run(services.node.clone()));
     if let Some(backups) = backups {
