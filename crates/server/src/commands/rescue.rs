@@ -5,16 +5,25 @@ pub mod directories;
 use dolmen_admin::cluster::rescue::{RescueError, SurveyedMember, Verdict, survey};
 use dolmen_admin::hints;
 use dolmen_cli::json::{self, Object};
+use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Call, Command, Failure, escape, plan};
+use dolmen_cli::{Call, Command, Failure, Flag, escape};
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_types::conditions::Kind;
 use dolmen_types::hex_id;
 
 use self::directories::RESCUE;
+use super::backup::repository::IDENTITY;
 use super::space::columns;
 use crate::connect::{self};
+
+const FLAGS: &[Flag] = &[
+    PLAN,
+    Flag::boolean("apply", "Make the best member a single-member cluster at its next start"),
+    Flag::list("wal-dir", "", "WAL directories, if separate: one for each data directory, in the same order").dir(),
+    IDENTITY,
+];
 
 /// `dolmen rescue`
 pub static COMMAND: Command = Command {
@@ -27,7 +36,7 @@ pub static COMMAND: Command = Command {
     example: "  dolmen rescue                           # ask the members what to do\n  \
               dolmen rescue /var/lib/dolmen           # check a stopped member's data\n  \
               dolmen rescue /var/lib/dolmen --apply   # make it a cluster of one",
-    flags: RESCUE.flags,
+    flags: FLAGS,
     run: Some(run),
     ..Command::NEW
 };

@@ -7,9 +7,9 @@ use std::time::Duration;
 use dolmen_backup::command_line::refused;
 use dolmen_backup::{Site, Wanted, known_repositories};
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::plan::{self, PLAN};
+use dolmen_cli::plan;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, humanize, moment, print, table};
+use dolmen_cli::{Args, Call, Command, Failure, escape, humanize, moment, print, table};
 use dolmen_datadir::{Counters, Survivor, survivor};
 use dolmen_env::RealDisk;
 use dolmen_types::hex_id;
@@ -17,7 +17,7 @@ use dolmen_utl::commands::datadir::with_causes;
 use dolmen_utl::printer::Format;
 use jiff::ZonedDateTime;
 
-use crate::commands::backup::repository::{IDENTITY, open_at, unsupported, warn};
+use crate::commands::backup::repository::{open_at, unsupported, warn};
 
 /// `rescue`
 pub static RESCUE: Command = Command {
@@ -26,12 +26,7 @@ pub static RESCUE: Command = Command {
     long: "Finds the surviving member with the most data, and makes it a single-member cluster.\n\n\
            Use it when the quorum is permanently lost. Stop the remaining members and name their data directories; add a backup\n\
            repository to compare it with them. Nothing changes without --apply. The other members must rejoin with empty directories.\n",
-    flags: &[
-        PLAN,
-        Flag::boolean("apply", "Make the best member a single-member cluster at its next start"),
-        Flag::list("wal-dir", "", "WAL directories, if separate: one for each data directory, in the same order").dir(),
-        IDENTITY,
-    ],
+    flags: super::FLAGS,
     args: Args::AtLeast(1),
     run: Some(run),
     ..Command::NEW
