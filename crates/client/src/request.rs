@@ -9,6 +9,7 @@ use prost::Message;
 use crate::call::Retry;
 use crate::client::Client;
 use crate::error::Error;
+use crate::pager::Pager;
 use crate::range::{KeyValues, RangeIntake};
 use crate::streaming::Streaming;
 
@@ -44,6 +45,10 @@ pub type Txn<C = ()> = Request<pb::TxnRequest, C>;
 pub type Watch = Request<pb::WatchCreateRequest>;
 
 impl<Q> Request<Q> {
+    pub(crate) fn of(message: Q) -> Self {
+        Self { message, client: () }
+    }
+
     /// Binds the request to a client, so that it can be awaited.
     pub fn on(self, client: &Client) -> Request<Q, &Client> {
         Request { message: self.message, client }
@@ -239,7 +244,12 @@ impl<'c, Q: Unary + 'c> IntoFuture for Request<Q, &'c Client> {
     }
 }
 
-impl Get<&Client> {
+impl<'c> Get<&'c Client> {
+    /// Reads the range in pages of [`Get::limit`] keys. The order must be the default: ascending by key.
+    pub fn pages(self) -> Pager<'c> {
+        Pager::new(self.client, self.message)
+    }
+
     /// Passes the key-values to `to` one by one as they arrive: for large ranges, which are then never in memory as a
     /// whole. They are valid only once this has returned without an error; the returned response has the remaining
     /// fields, and no `kvs`.

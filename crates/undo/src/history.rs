@@ -153,20 +153,18 @@ pub(super) fn ignore_unreadable(read: Result<(), UndoError>) -> Result<(), UndoE
 impl HistoryReader for Client {
     async fn each_last_key(
         &self,
-        (mut start, end): Range,
+        (start, end): Range,
         to: Option<history::Moment>,
         mut visit: impl FnMut(KeyValue),
     ) -> Result<(), UndoError> {
         if let Some(to) = to {
             return self.each_known_key((start, end), Filter::default(), to, visit).await.map(drop);
         }
-        loop {
-            let page = self.get(start).range_end(end.clone()).limit(PAGE).await.map_err(UndoError::History)?;
-            let next = page.kvs.last().filter(|_| page.more).map(|kv| after(&kv.key));
+        let mut pages = self.get(start).range_end(end).limit(PAGE).pages();
+        while let Some(page) = pages.next().await.map_err(UndoError::History)? {
             page.kvs.into_iter().for_each(&mut visit);
-            let Some(next) = next else { return Ok(()) };
-            start = next;
         }
+        Ok(())
     }
 
     async fn each_known_key(

@@ -203,23 +203,21 @@ pub(super) async fn read(
 /// Like [`read`], but stops when `visit` breaks.
 pub(super) async fn read_until(
     client: &Client,
-    (mut start, end): Range,
-    mut revision: i64,
+    (start, end): Range,
+    revision: i64,
     keys_only: bool,
     mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
 ) -> Result<i64, UndoError> {
     let mut limit = if keys_only { PAGE_KEYS } else { FIRST_PAGE_KEYS };
-    loop {
-        let get = client.get(start).range_end(end.clone()).revision(revision).keys_only(keys_only).limit(limit as i64);
-        let page = get.await.map_err(UndoError::History)?;
-        if revision == 0 {
-            revision = page.header.map_or(0, |header| header.revision);
-        }
-        let next = page.kvs.last().filter(|_| page.more).map(|last| after(&last.key));
+    let get = client.get(start).range_end(end).revision(revision).keys_only(keys_only).limit(limit as i64);
+    let mut pages = get.pages().pinned();
+    while let Some(page) = pages.next().await.map_err(UndoError::History)? {
         let bytes: usize = page.kvs.iter().map(|kv| kv.value.len()).sum();
         limit = (PAGE_BYTES / (bytes / limit).max(1)).clamp(1, PAGE_KEYS);
-        let flow = page.kvs.into_iter().try_for_each(&mut visit);
-        let Some(next) = next.filter(|_| flow.is_continue()) else { return Ok(revision) };
-        start = next;
+        pages.set_limit(limit as i64);
+        if page.kvs.into_iter().try_for_each(&mut visit).is_break() {
+            break;
+        }
     }
+    Ok(pages.revision())
 }

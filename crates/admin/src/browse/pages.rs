@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dolmen_client::history::{Moment, RangeAtRequest};
 use dolmen_client::mvccpb::KeyValue;
-use dolmen_client::{Client, Code, Error, text};
+use dolmen_client::{Client, Code, Error, next_page_key, text};
 
 use super::access::Readable;
 use super::{is_unimplemented, revision_of};
@@ -52,7 +52,7 @@ impl Pages<'_> {
             }
             Err(error) => return Err(error),
         };
-        let within = kvs.last().filter(|_| more).map(|last| after(&last.key));
+        let within = next_page_key(&kvs, more);
         Ok(Page { next: within.or(parts.next().map(|(start, _)| start)), kvs })
     }
 

@@ -4,6 +4,7 @@ mod common;
 
 mod calls;
 mod elections;
+mod pages;
 mod released;
 mod tls;
 mod watches;

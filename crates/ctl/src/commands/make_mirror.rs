@@ -148,18 +148,14 @@ impl Mirror {
         let now = self.from.get(probe).await?;
         self.revision = now.header.map_or(0, |header| header.revision);
         let (first, range_end) = range(self.prefix.clone(), None, true, false);
-        let (mut key, range_end) = (Bytes::from(first), Bytes::from(range_end));
-        loop {
-            let page = self.from.get(key).range_end(range_end.clone()).limit(PAGE).revision(self.revision).await?;
+        let mut pages = self.from.get(first).range_end(range_end).limit(PAGE).revision(self.revision).pages();
+        while let Some(page) = pages.next().await? {
             for kv in &page.kvs {
                 self.to.put(self.renamed(&kv.key), kv.value.clone()).await?;
                 self.count();
             }
-            match page.kvs.last() {
-                Some(last) if page.more => key = [&last.key[..], &[0]].concat().into(),
-                _ => return Ok(()),
-            }
         }
+        Ok(())
     }
 
     /// Mirrors the changes after `self.revision`.

@@ -5,7 +5,7 @@
 //! too many keys, and a shorter one once it has none left.
 
 use bytes::Bytes;
-use dolmen_client::{pb, prefix_end};
+use dolmen_client::{next_page_key, pb, prefix_end};
 use prost::Message;
 
 use super::ZERO;
@@ -39,7 +39,7 @@ impl Pages {
         if !page.kvs.is_empty() {
             self.limit = (page.kvs.len() * PAGE_BYTES / page.encoded_len()).clamp(1, self.max_limit);
         }
-        let Some(last) = page.kvs.last().filter(|_| page.more).map(|kv| &kv.key) else {
+        let Some((last, next)) = page.kvs.last().map(|kv| &kv.key).zip(next_page_key(&page.kvs, page.more)) else {
             self.start = self.end();
             self.prefix.truncate(self.start.len() - 1);
             return;
@@ -49,7 +49,7 @@ impl Pages {
             let len = self.prefix.len().midpoint(shared).max(self.prefix.len() + 1);
             self.prefix = Bytes::copy_from_slice(&last[..len.min(last.len())]);
         }
-        self.start = [last, &b"\0"[..]].concat().into();
+        self.start = next;
     }
 }
 
