@@ -6,12 +6,13 @@
 mod stored;
 
 use std::io::Write;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use dolmen_cli::{Args, Call, Command, Failure, Flag, stdio};
+use dolmen_client::get_page;
 use dolmen_env::{Disk, RealDisk};
 use dolmen_flags::values::Values;
 use dolmen_flags::{self as flags, FlagKind};
@@ -49,6 +50,9 @@ pub static COMMAND: Command = Command {
 const SERVER_FLAG: &str = "server-flag";
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for one request for `/health`.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_HEALTH_BYTES: usize = 1 << 20;
 /// Interval for checking the members.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Pause before restarting a member. It doubles each time that the member ran for less than [`STABLE_UPTIME`].
@@ -153,11 +157,11 @@ impl Plan {
     }
 
     /// Checks that all ports are free: another server on one of them would be mistaken for a member.
-    fn check_ports(&self) -> Result<(), Failure> {
+    async fn check_ports(&self) -> Result<(), Failure> {
         for port in self.base_port..=self.client_port(self.members - 1) + 1 {
             if let Err(error) = TcpListener::bind(("127.0.0.1", port)) {
                 return Err(Failure::error(format!("port {port} of 127.0.0.1 is not available: {error}"))
-                    .hint(in_use(port, self.base_port)));
+                    .hint(in_use(port, self.base_port).await));
             }
         }
         Ok(())
@@ -193,9 +197,9 @@ impl Plan {
     }
 }
 
-fn in_use(port: u16, base_port: u16) -> String {
+async fn in_use(port: u16, base_port: u16) -> String {
     let other = if base_port < 60_000 { base_port + 1000 } else { 12_379 };
-    let what = if answers(port) { "a server answers there already" } else { "another program listens there" };
+    let what = if answers(port).await { "a server answers there already" } else { "another program listens there" };
     format!("{what}: stop it, or choose other ports with --base-port {other}")
 }
 
@@ -206,7 +210,7 @@ async fn up(plan: &Plan) -> Result<(), Failure> {
         return Err(Failure::bad_args("--dir is a member's data directory, which up would not use")
             .hint(format!("start that member with `{serve}`, or choose another --dir")));
     }
-    plan.check_ports()?;
+    plan.check_ports().await?;
     stored::check_fits(plan)?;
     let mut members = Members { plan, all: Vec::new() };
     for member in 0..plan.members {
@@ -251,18 +255,10 @@ fn say(text: &str) {
 }
 
 /// Whether a server on this port reports that it is healthy.
-fn answers(port: u16) -> bool {
-    use std::io::Read;
-    let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return false };
-    let timeout = Some(Duration::from_secs(2));
-    let request = format!("GET /health HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n");
-    if stream.set_read_timeout(timeout).is_err() || stream.write_all(request.as_bytes()).is_err() {
-        return false;
-    }
-    let mut answer = Vec::new();
-    // Data received before a connection reset counts.
-    let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).contains("\"health\":\"true\"")
+async fn answers(port: u16) -> bool {
+    let url = format!("http://127.0.0.1:{port}");
+    let page = tokio::time::timeout(HEALTH_TIMEOUT, get_page(&url, None, "/health", MAX_HEALTH_BYTES)).await;
+    matches!(page, Ok(Ok(page)) if String::from_utf8_lossy(&page.body).contains("\"health\":\"true\""))
 }
 
 /// The process of a member.
@@ -309,7 +305,7 @@ impl Members<'_> {
         let begin = Instant::now();
         for member in 0..self.plan.members {
             loop {
-                let answered = answers(self.plan.client_port(member));
+                let answered = answers(self.plan.client_port(member)).await;
                 // Checked after the response, which could have come from another program on the port of a member that
                 // has ended.
                 self.all_run()?;
@@ -415,12 +411,12 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_port_in_use_is_found_before_anything_starts() {
+    #[tokio::test]
+    async fn a_port_in_use_is_found_before_anything_starts() {
         let taken = TcpListener::bind("127.0.0.1:0").expect("binds");
         let port = taken.local_addr().expect("bound").port();
         let plan = Plan::new(1, "d", i64::from(port.min(65_534)), false).expect("fine");
-        let refused = plan.check_ports().expect_err("in use");
+        let refused = plan.check_ports().await.expect_err("in use");
         assert!(refused.text().is_some_and(|text| text.contains(&format!("port {port} "))), "{refused:?}");
     }
 
