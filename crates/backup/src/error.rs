@@ -1,5 +1,6 @@
 //! Errors of backup repositories.
 
+use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 
@@ -13,11 +14,48 @@ pub struct LastGood {
     pub base: Option<String>,
 }
 
+/// What is wrong with a repository's URL, or with the files and variables that it needs.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct UrlProblem {
+    pub text: String,
+    /// The operating system's error, such as for a file that cannot be read. The same URL may work later.
+    pub system: Option<io::ErrorKind>,
+}
+
+impl UrlProblem {
+    pub(crate) fn unreadable(file: impl Display, error: &io::Error) -> Self {
+        Self::of_io(error).within(format_args!("cannot read {file}"))
+    }
+
+    /// Invalid content, such as text that is not UTF-8, is not an error of the operating system.
+    pub(crate) fn of_io(error: &io::Error) -> Self {
+        Self { text: error.to_string(), system: error.raw_os_error().map(|_| error.kind()) }
+    }
+
+    /// Puts `subject` and a colon before the text.
+    pub(crate) fn within(self, subject: impl Display) -> Self {
+        Self { text: format!("{subject}: {}", self.text), ..self }
+    }
+}
+
+impl From<String> for UrlProblem {
+    fn from(text: String) -> Self {
+        Self { text, system: None }
+    }
+}
+
+impl From<&str> for UrlProblem {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
 /// An error. Its message says what is wrong, where, and what to do next.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{}", without_keys(&format!("{url}: {why}")))]
-    Url { url: String, why: String },
+    Url { url: String, why: UrlProblem },
     #[error("there is no backup repository at {url}: it has no repo.json")]
     NoRepository { url: String },
     #[error("bucket or container {bucket:?} does not exist: create it, or check its name and the endpoint")]
@@ -137,7 +175,7 @@ impl Finding {
     }
 }
 
-impl std::fmt::Display for Finding {
+impl Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.object, self.what)
     }

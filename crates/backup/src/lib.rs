@@ -64,7 +64,7 @@ mod storage;
 mod time;
 mod timelines;
 
-pub use error::{Error, Finding, LastGood};
+pub use error::{Error, Finding, LastGood, UrlProblem};
 pub use format::encrypt::Identities;
 pub use format::manifest::Base;
 pub use format::segment::Segment;

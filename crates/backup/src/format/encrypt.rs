@@ -21,7 +21,7 @@ use bytes::Bytes;
 use dolmen_types::hex;
 use sha2::{Digest, Sha256};
 
-use crate::error::Error;
+use crate::error::{Error, UrlProblem};
 use crate::format::chunk::Name;
 
 /// The suffix of the names of encrypted objects.
@@ -72,11 +72,11 @@ impl Recipients {
     ///
     /// # Errors
     /// Describes an invalid key or file.
-    pub(crate) fn parse(texts: &[&str]) -> Result<Option<Self>, String> {
+    pub(crate) fn parse(texts: &[&str]) -> Result<Option<Self>, UrlProblem> {
         let mut keys = BTreeMap::new();
         for text in texts {
             if text.starts_with('/') {
-                let file = std::fs::read_to_string(text).map_err(|error| format!("cannot read {text}: {error}"))?;
+                let file = std::fs::read_to_string(text).map_err(|error| UrlProblem::unreadable(text, &error))?;
                 keys.extend(lines(&file).map(|(at, line)| (line.to_owned(), format!("line {at} of {text}"))));
             } else {
                 keys.insert((*text).to_owned(), "the given value; a file of keys needs an absolute path".to_owned());
@@ -212,9 +212,9 @@ impl Identities {
     ///
     /// # Errors
     /// Describes the problem.
-    pub fn read(file: &Path) -> Result<Self, String> {
-        let text = std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-        text.parse().map_err(|why| format!("{}: {why}", file.display()))
+    pub fn read(file: &Path) -> Result<Self, UrlProblem> {
+        let text = std::fs::read_to_string(file).map_err(|error| UrlProblem::unreadable(file.display(), &error))?;
+        text.parse().map_err(|why| format!("{}: {why}", file.display()).into())
     }
 
     /// Combines two sets of secret keys.
@@ -292,7 +292,7 @@ mod tests {
         assert_ne!(name(&[a]), Name::of(b"rows"));
         assert!(Recipients::parse(&[]).expect("nothing wrong").is_none());
         assert!(Recipients::parse(&["age1x"]).is_err());
-        assert!(Recipients::parse(&["backup.pub"]).is_err_and(|why| why.contains("needs an absolute path")));
+        assert!(Recipients::parse(&["backup.pub"]).is_err_and(|why| why.text.contains("needs an absolute path")));
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), format!("# ours\n{b}\n{a}\n")).expect("written");
         assert_eq!(name(&[file.path().to_str().expect("text")]), name(&[a, b]));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use object_store::ObjectStore;
 
-use crate::error::Error;
+use crate::error::{Error, UrlProblem};
 use crate::format::encrypt::{Identities, Keys, Recipients};
 use crate::storage::access::Access;
 use crate::storage::cloud::{Bucket, Environment};
@@ -23,12 +23,12 @@ pub(crate) fn store(url: &str, create: bool) -> Result<Arc<dyn ObjectStore>, Err
 
 /// As [`store`]. The environment records the files that were read.
 pub(super) fn store_in(environment: &Environment, url: &str, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
-    let wrong = |why: String| Error::Url { url: url.to_owned(), why };
+    let wrong = |why: UrlProblem| Error::Url { url: url.to_owned(), why };
     keys(url)?;
     if let Some(path) = folder(url) {
         return match options(url).find(|(name, _)| !KEYS.contains(name)) {
             Some((name, _)) => {
-                Err(wrong(format!("unknown option {name:?}: a directory takes only encrypt-to and identity")))
+                Err(wrong(format!("unknown option {name:?}: a directory takes only encrypt-to and identity").into()))
             }
             None => open_folder(url, path, create),
         };
@@ -46,7 +46,7 @@ pub(crate) fn age_limit(url: &str) -> Result<Option<u32>, Error> {
         Driver::for_network().map_err(Error::Thread)?.run(bucket.age_limit(&options, &Environment::of_process()));
     limit.map_err(|why| Error::Url {
         url: place(url).to_owned(),
-        why: format!("cannot read the lifecycle rules: {why}"),
+        why: format!("cannot read the lifecycle rules: {why}").into(),
     })
 }
 
@@ -61,7 +61,7 @@ const KEYS: [&str; 2] = ["encrypt-to", "identity"];
 /// # Errors
 /// `Url` for invalid keys, and for files that cannot be read.
 pub(crate) fn keys(url: &str) -> Result<Keys, Error> {
-    let wrong = |why: String| Error::Url { url: url.to_owned(), why };
+    let wrong = |why: UrlProblem| Error::Url { url: url.to_owned(), why };
     let of =
         |wanted: &str| options(url).filter(|(name, _)| *name == wanted).map(|(_, value)| value).collect::<Vec<_>>();
     let [encrypt_to, identity] = KEYS.map(of);
@@ -110,7 +110,7 @@ fn options(url: &str) -> impl Iterator<Item = (&str, &str)> {
 pub fn with_options(url: &str, name: &str, values: &[String]) -> Result<String, Error> {
     values.iter().try_fold(url.to_owned(), |url, value| {
         if value.contains('&') {
-            return Err(Error::Url { url, why: format!("{name} cannot contain '&'") });
+            return Err(Error::Url { url, why: format!("{name} cannot contain '&'").into() });
         }
         Ok(format!("{url}{}{name}={value}", if url.contains('?') { '&' } else { '?' }))
     })
@@ -140,12 +140,16 @@ pub(crate) fn above(url: &str) -> Option<(String, &str)> {
 fn open_folder(url: &str, path: &Path, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
     if create {
         let made = Access::of_new(path).and_then(|access| access.create_dir_all(path));
-        made.map_err(|error| Error::Url { url: url.into(), why: format!("cannot make the folder: {error}") })?;
+        made.map_err(|error| Error::Url {
+            url: url.into(),
+            why: UrlProblem::of_io(&error).within("cannot make the folder"),
+        })?;
     }
     if !path.is_dir() {
         return Err(Error::NoRepository { url: url.into() });
     }
-    let store = Directory::open(path).map_err(|error| Error::Url { url: url.into(), why: error.to_string() })?;
+    let store =
+        Directory::open(path).map_err(|error| Error::Url { url: url.into(), why: UrlProblem::of_io(&error) })?;
     Ok(Arc::new(store))
 }
 

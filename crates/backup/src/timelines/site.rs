@@ -82,7 +82,7 @@ impl Site {
         }
         if let Some(file) = identity {
             for repository in &mut repositories {
-                repository.unlock(Identities::read(file).map_err(|why| Error::Identity { why })?);
+                repository.unlock(Identities::read(file).map_err(|why| Error::Identity { why: why.text })?);
             }
         }
         let mut site = Self {

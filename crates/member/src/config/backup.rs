@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dolmen_backup::{Repository, Retention, Schedule, with_options};
+use dolmen_backup::{Error, Repository, Retention, Schedule, with_options};
 use dolmen_flags::SettingsError;
 
 /// How long a repository may be unreachable without a gap in the archive, whatever the flags say about history.
@@ -68,17 +68,48 @@ impl Settings {
 /// Checks the URL of a repository, and the files of keys and credentials that it needs.
 pub(super) fn check_repository(url: &str) -> Result<(), SettingsError> {
     Repository::check_url(url).map_err(|error| {
-        let text = error.to_string();
-        // A repository's error keeps only the text of its cause. This is how the standard library ends an error of the
-        // operating system.
-        let system = text.contains("(os error ").then_some(std::io::ErrorKind::Other);
-        SettingsError { text, system }
+        let system = match &error {
+            Error::Url { why, .. } => why.system,
+            _ => None,
+        };
+        SettingsError { text: error.to_string(), system }
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
     use super::*;
+
+    /// Only reads files: nothing is resolved or connected to.
+    #[test]
+    fn an_unreadable_file_is_told_from_a_wrong_setting() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = |name: &str| folder.path().join(name).display().to_string();
+        let azure = "AZURE_TENANT_ID=t\nAZURE_CLIENT_ID=c\nAZURE_FEDERATED_TOKEN_FILE=";
+        std::fs::write(path("azure"), format!("{azure}{}", path("missing"))).expect("written");
+        std::fs::write(path("binary"), [0xff]).expect("written");
+        let check = |url: &str, file: &str| {
+            let url = format!("{}{}", url.replace('~', "endpoint=http://127.0.0.1:1"), path(file));
+            check_repository(&url).expect_err(&url)
+        };
+        for url in [
+            "/b?encrypt-to=",
+            "/b?identity=",
+            "s3://b?~&credentials-file=",
+            "gs://b?~&credentials-file=",
+            "gs://b?~&ca-file=",
+            "az://b?~&credentials-file=",
+        ] {
+            let error = check(url, "missing");
+            assert_eq!(error.system, Some(ErrorKind::NotFound), "{error}");
+            assert!(error.text.contains(&format!(": cannot read {}: ", path("missing"))), "{error}");
+            assert_eq!(check(url, "binary").system, None, "{url}");
+        }
+        assert_eq!(check("az://b?~&account=dummy&credentials-file=", "azure").system, Some(ErrorKind::NotFound));
+        assert_eq!(check("/b?unknown=", "(os error 2)").system, None);
+    }
 
     #[test]
     fn invalid_flags_are_refused() {

@@ -22,6 +22,8 @@ use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
+use crate::error::UrlProblem;
+
 /// Time limit for opening a connection, including the tunnel and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,11 +39,11 @@ impl Connector {
     ///
     /// # Errors
     /// The file cannot be read or has no certificate.
-    pub(super) fn new(ca_file: Option<&Path>, proxies: Proxies) -> Result<Self, String> {
+    pub(super) fn new(ca_file: Option<&Path>, proxies: Proxies) -> Result<Self, UrlProblem> {
         let trusted = match ca_file {
             None => rustls_native_certs::load_native_certs().certs,
             Some(path) => {
-                let pem = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+                let pem = std::fs::read(path).map_err(|error| UrlProblem::unreadable(path.display(), &error))?;
                 Pem::parse(&pem).certificates().map_err(|_| format!("{} has no certificate", path.display()))?
             }
         };

@@ -23,6 +23,7 @@ use object_store::client::{
 
 use super::connect::{Connector, with_timeout};
 use super::settings::Environment;
+use crate::error::UrlProblem;
 
 /// Time limit for the start of a response, and for each further piece of it.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,7 +60,7 @@ pub(super) struct ClientFactory {
 
 impl ClientFactory {
     /// Clients trust the certificates in `ca_file`, or those of the system, and use the proxies that the environment names.
-    pub(super) fn new(ca_file: Option<&Path>, environment: &Environment) -> Result<Self, String> {
+    pub(super) fn new(ca_file: Option<&Path>, environment: &Environment) -> Result<Self, UrlProblem> {
         let of_system = ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().filter_map(|name| environment.get(name));
         for path in of_system.chain(SYSTEM_CERTIFICATES).map(Path::new).chain(ca_file) {
             environment.track(path);

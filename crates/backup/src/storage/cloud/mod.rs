@@ -18,6 +18,7 @@ use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 
 use self::settings::Options;
 pub(crate) use self::settings::{Environment, SettingsFile};
+use crate::error::UrlProblem;
 
 #[derive(Clone, Copy)]
 enum Service {
@@ -52,7 +53,11 @@ impl<'u> Bucket<'u> {
     ///
     /// # Errors
     /// A description of the setting that is wrong.
-    pub(crate) fn store(&self, options: &Options, environment: &Environment) -> Result<Arc<dyn ObjectStore>, String> {
+    pub(crate) fn store(
+        &self,
+        options: &Options,
+        environment: &Environment,
+    ) -> Result<Arc<dyn ObjectStore>, UrlProblem> {
         self.check_name()?;
         if let Some(path) = settings::option(options, "credentials-file") {
             environment.track(path);

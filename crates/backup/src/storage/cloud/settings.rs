@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use http::Uri;
 
+use crate::error::UrlProblem;
+
 /// The options of a URL, as pairs of name and value.
 pub(crate) type Options<'u> = [(&'u str, &'u str)];
 
@@ -54,12 +56,12 @@ pub(super) fn server_url(name: &str, url: &str) -> Result<String, String> {
 }
 
 /// Reads a text file that a setting names.
-pub(super) fn read_text(path: &str) -> Result<String, String> {
+pub(super) fn read_text(path: &str) -> Result<String, UrlProblem> {
     // Some programs take the content of such a file in the same setting.
     if path.trim_start().starts_with('{') {
         return Err("expected the path of a credentials file, not its content".into());
     }
-    let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))?;
+    let text = std::fs::read_to_string(path).map_err(|error| UrlProblem::unreadable(path, &error))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

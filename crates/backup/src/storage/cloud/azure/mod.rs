@@ -13,12 +13,13 @@ use self::settings::{Credentials, Settings};
 use super::http::ClientFactory;
 use super::last_resort::LastResort;
 use super::settings::{Environment, Options, option};
+use crate::error::UrlProblem;
 
 const STORE: &str = "MicrosoftAzure";
 const ADVICE: &str =
     "set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN or AZURE_CLIENT_SECRET, or credentials-file= in the URL";
 
-pub(super) fn store(container: &str, options: &Options, environment: &Environment) -> Result<Container, String> {
+pub(super) fn store(container: &str, options: &Options, environment: &Environment) -> Result<Container, UrlProblem> {
     let Settings { account, endpoint, credentials } = Settings::resolve(options, environment)?;
     let url = Url::parse(&format!("{endpoint}/{container}")).map_err(|error| format!("invalid endpoint: {error}"))?;
     let clients = ClientFactory::new(option(options, "ca-file").map(Path::new), environment)?;

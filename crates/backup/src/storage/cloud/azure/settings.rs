@@ -4,6 +4,7 @@
 use object_store::azure::authority_hosts::AZURE_PUBLIC_CLOUD;
 use object_store::azure::{AzureAccessKey, split_sas};
 
+use crate::error::UrlProblem;
 use crate::storage::cloud::settings::{Environment, Options, check_names, check_values, option, read_text, server_url};
 
 const OPTIONS: [&str; 4] = ["account", "endpoint", "credentials-file", "ca-file"];
@@ -48,7 +49,7 @@ pub(super) struct Application {
 impl Settings {
     /// # Errors
     /// A description of the setting that is wrong.
-    pub(super) fn resolve(options: &Options, environment: &Environment) -> Result<Self, String> {
+    pub(super) fn resolve(options: &Options, environment: &Environment) -> Result<Self, UrlProblem> {
         check_names(options, &OPTIONS)?;
         check_values(options, &OPTIONS)?;
         let Some(path) = option(options, "credentials-file") else { return Self::from_variables(options, environment) };
@@ -58,21 +59,22 @@ impl Settings {
             return Err(format!(
                 "{path} has no credentials: expected a line NAME=value for one of {}",
                 names.join(", ")
-            ));
+            )
+            .into());
         }
-        Self::from_variables(options, &variables).map_err(|problem| format!("{path}: {problem}"))
+        Self::from_variables(options, &variables).map_err(|problem| problem.within(path))
     }
 
-    fn from_variables(options: &Options, variables: &Environment) -> Result<Self, String> {
+    fn from_variables(options: &Options, variables: &Environment) -> Result<Self, UrlProblem> {
         if let Some(text) = variables.get(CONNECTION_STRING) {
-            return Self::from_connection_string(options, text);
+            return Ok(Self::from_connection_string(options, text)?);
         }
         let account =
             option(options, "account").or(variables.first(&["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"]));
         let account = account
             .ok_or("the storage account is missing: add account=NAME to the URL, or set AZURE_STORAGE_ACCOUNT")?;
         let endpoint = format!("https://{account}.blob.{DEFAULT_SUFFIX}");
-        Self::new(account, option(options, "endpoint").unwrap_or(&endpoint), credentials(variables)?)
+        Ok(Self::new(account, option(options, "endpoint").unwrap_or(&endpoint), credentials(variables)?)?)
     }
 
     fn from_connection_string(options: &Options, text: &str) -> Result<Self, String> {
@@ -112,12 +114,12 @@ impl Settings {
 const KEY_ALIASES: [&str; 2] = ["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY"];
 
 /// The first credentials that are present.
-fn credentials(variables: &Environment) -> Result<Credentials, String> {
+fn credentials(variables: &Environment) -> Result<Credentials, UrlProblem> {
     if let Some(text) = variables.get(KEY).or(variables.first(&KEY_ALIASES)) {
-        return key(KEY, text);
+        return Ok(key(KEY, text)?);
     }
     if let Some(text) = variables.get(SAS) {
-        return sas(SAS, text);
+        return Ok(sas(SAS, text)?);
     }
     if let Some(secret) = variables.get(CLIENT_SECRET) {
         return Ok(Credentials::ClientSecret(application(variables, CLIENT_SECRET)?, secret.to_owned()));
@@ -128,7 +130,9 @@ fn credentials(variables: &Environment) -> Result<Credentials, String> {
         return Ok(Credentials::WorkloadIdentity(application(variables, TOKEN_FILE)?, path.to_owned()));
     }
     if variables.get("AZURE_CLIENT_CERTIFICATE_PATH").is_some() {
-        return Err(format!("AZURE_CLIENT_CERTIFICATE_PATH is not supported: use {CLIENT_SECRET} or {TOKEN_FILE}"));
+        return Err(
+            format!("AZURE_CLIENT_CERTIFICATE_PATH is not supported: use {CLIENT_SECRET} or {TOKEN_FILE}").into()
+        );
     }
     let endpoint = server_url(METADATA, variables.get(METADATA).unwrap_or(DEFAULT_METADATA))?;
     Ok(Credentials::ManagedIdentity { endpoint, client: variables.get(CLIENT_ID).map(str::to_owned) })
@@ -184,7 +188,8 @@ mod tests {
             [options, variables].map(|text| text.replace('~', &file.path().display().to_string()));
         let options: Vec<_> = options.split('&').filter_map(|option| option.split_once('=')).collect();
         let environment = variables.split(' ').filter_map(|variable| variable.split_once('=')).collect();
-        let Settings { account, endpoint, credentials } = Settings::resolve(&options, &environment)?;
+        let Settings { account, endpoint, credentials } =
+            Settings::resolve(&options, &environment).map_err(|why| why.text)?;
         let credentials = match credentials {
             Credentials::Key(key) => format!("key {key}"),
             Credentials::Sas(pairs) => format!("sas {}", pairs[1].1),

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::tokens::{Federation, Source};
+use crate::error::UrlProblem;
 use crate::storage::cloud::settings::{read_text, server_url};
 
 const DEFAULT_TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
@@ -21,7 +22,7 @@ pub(super) enum Credentials {
 }
 
 impl CredentialsFile {
-    pub(super) fn read(path: &str) -> Result<Self, String> {
+    pub(super) fn read(path: &str) -> Result<Self, UrlProblem> {
         let json = serde_json::from_str(&read_text(path)?).map_err(|error| format!("{path} is not JSON: {error}"))?;
         let credentials = credentials(&json).map_err(|problem| format!("{path}: {problem}"))?;
         Ok(Self { credentials, universe: text(&json, "universe_domain").ok() })

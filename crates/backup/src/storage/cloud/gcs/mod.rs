@@ -15,6 +15,7 @@ use super::http::ClientFactory;
 use super::last_resort::LastResort;
 use super::lifecycle::Failure;
 use super::settings::{Environment, Options, check_names, check_values, option, server_url};
+use crate::error::UrlProblem;
 
 const STORE: &str = "GCS";
 const OPTIONS: [&str; 3] = ["endpoint", "credentials-file", "ca-file"];
@@ -25,7 +26,11 @@ const METADATA: &str = "GCE_METADATA_HOST";
 const DEFAULT_METADATA: &str = "169.254.169.254";
 const DEFAULT_UNIVERSE: &str = "googleapis.com";
 
-pub(super) fn store(bucket: &str, options: &Options, environment: &Environment) -> Result<GoogleCloudStorage, String> {
+pub(super) fn store(
+    bucket: &str,
+    options: &Options,
+    environment: &Environment,
+) -> Result<GoogleCloudStorage, UrlProblem> {
     Ok(store_and_endpoint(bucket, options, environment)?.0)
 }
 
@@ -47,7 +52,7 @@ fn store_and_endpoint(
     bucket: &str,
     options: &Options,
     environment: &Environment,
-) -> Result<(GoogleCloudStorage, String), String> {
+) -> Result<(GoogleCloudStorage, String), UrlProblem> {
     check_names(options, &OPTIONS)?;
     check_values(options, &OPTIONS)?;
     let clients = ClientFactory::new(option(options, "ca-file").map(Path::new), environment)?;
@@ -129,7 +134,7 @@ mod tests {
         ] {
             std::fs::write(file.path(), content).expect("written");
             let environment = variable.split_once('=').into_iter().chain([(METADATA, "127.0.0.1:1")]).collect();
-            let error = store("b", &[option], &environment).map(drop).expect_err(expected);
+            let error = store("b", &[option], &environment).map(drop).expect_err(expected).text;
             assert!(error.contains(expected) && !error.contains("SECRET"), "{error}");
         }
     }

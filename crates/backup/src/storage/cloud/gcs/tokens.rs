@@ -132,7 +132,7 @@ impl Tokens {
 
     async fn exchange(&self, federation: &Federation) -> Result<(String, Duration), String> {
         let Federation { token_file, token_field, token_type, audience, token_url, impersonation_url } = federation;
-        let mut subject = read_text(token_file)?;
+        let mut subject = read_text(token_file).map_err(|why| why.text)?;
         if let Some(field) = token_field {
             let json = serde_json::from_str(&subject).unwrap_or_default();
             subject = text(&json, field).map_err(|problem| format!("{token_file}: {problem}"))?;

@@ -15,10 +15,11 @@ use super::http::ClientFactory;
 use super::last_resort::LastResort;
 use super::lifecycle::Failure;
 use super::settings::{Environment, Options};
+use crate::error::UrlProblem;
 
 const ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or credentials-file= in the URL";
 
-pub(super) fn store(bucket: &str, options: &Options, environment: &Environment) -> Result<AmazonS3, String> {
+pub(super) fn store(bucket: &str, options: &Options, environment: &Environment) -> Result<AmazonS3, UrlProblem> {
     let Settings { builder, ca_file, credential_source, required_encryption } =
         Settings::resolve(bucket, options, environment)?;
     // Objects are deleted one by one in any case, and some stores lack DeleteObjects.
@@ -35,7 +36,7 @@ pub(super) fn store(bucket: &str, options: &Options, environment: &Environment) 
     let region = builder.get_config_value(&AmazonS3ConfigKey::Region).unwrap_or_default();
     let builder = builder.with_credentials(credentials.clone());
     let clients = clients.with_hooks(Arc::new(Writes { credentials, region, required_encryption }));
-    builder.with_http_connector(clients).build().map_err(|error| error.to_string())
+    Ok(builder.with_http_connector(clients).build().map_err(|error| error.to_string())?)
 }
 
 /// The request for the bucket's lifecycle rules, and a client to send it.

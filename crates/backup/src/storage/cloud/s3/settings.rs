@@ -9,6 +9,7 @@ use http::Uri;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
 use super::profile::{ProfileFile, Section};
+use crate::error::UrlProblem;
 use crate::storage::cloud::settings::{Environment, Options, check_names, check_values, option};
 
 const OPTIONS: [&str; 8] = ["region", "endpoint", "path-style", "ca-file", "credentials-file", "profile", SSE, SSE_KEY];
@@ -46,7 +47,7 @@ pub(super) enum CredentialSource {
 impl Settings {
     /// # Errors
     /// A description of the setting that is wrong.
-    pub(super) fn resolve(bucket: &str, options: &Options, environment: &Environment) -> Result<Self, String> {
+    pub(super) fn resolve(bucket: &str, options: &Options, environment: &Environment) -> Result<Self, UrlProblem> {
         check_names(options, &OPTIONS)?;
         check_values(options, &[SSE, SSE_KEY])?;
         let sources = Sources::read(options, environment)?;
@@ -86,10 +87,10 @@ struct Sources<'s> {
 }
 
 impl<'s> Sources<'s> {
-    fn read(options: &'s Options<'s>, environment: &'s Environment) -> Result<Self, String> {
+    fn read(options: &'s Options<'s>, environment: &'s Environment) -> Result<Self, UrlProblem> {
         let chosen = option(options, "profile").or(environment.first(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]));
         let credentials = match option(options, "credentials-file") {
-            Some(path) => read(Path::new(path)).map_err(|error| format!("cannot read {path}: {error}"))?,
+            Some(path) => read(Path::new(path)).map_err(|error| UrlProblem::unreadable(path, &error))?,
             None => shared_file(environment, "AWS_SHARED_CREDENTIALS_FILE", "credentials")?,
         };
         let config = shared_file(environment, "AWS_CONFIG_FILE", "config")?;
@@ -262,7 +263,7 @@ fn read(path: &Path) -> io::Result<ProfileFile> {
 }
 
 /// Reads the file that a variable names, or else `~/.aws/<name>`. A missing file counts as empty.
-fn shared_file(environment: &Environment, variable: &str, name: &str) -> Result<ProfileFile, String> {
+fn shared_file(environment: &Environment, variable: &str, name: &str) -> Result<ProfileFile, UrlProblem> {
     let home = environment.get("HOME").map(Path::new);
     let Some(given) = environment.get(variable) else {
         // A service often runs with a home directory that it cannot read.
@@ -273,7 +274,7 @@ fn shared_file(environment: &Environment, variable: &str, name: &str) -> Result<
     let path = home.zip(given.strip_prefix("~/")).map_or_else(|| PathBuf::from(given), |(home, rest)| home.join(rest));
     match read(&environment.track(path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ProfileFile::default()),
-        other => other.map_err(|error| format!("cannot read {variable}={given}: {error}")),
+        other => other.map_err(|error| UrlProblem::unreadable(format_args!("{variable}={given}"), &error)),
     }
 }
 
@@ -348,7 +349,7 @@ mod tests {
         let (options, variables) = (options.replace('~', &home), format!("HOME={home} {variables}"));
         let options: Vec<_> = options.split('&').filter_map(|option| option.split_once('=')).collect();
         let environment = variables.split(' ').filter_map(|variable| variable.split_once('=')).collect();
-        let builder = Settings::resolve("b", &options, &environment)?.builder;
+        let builder = Settings::resolve("b", &options, &environment).map_err(|why| why.text)?.builder;
         let values = [Key::AccessKeyId, Key::Token, Key::Region, Key::Endpoint, Key::S3Endpoint];
         Ok(values.iter().filter_map(|key| builder.get_config_value(key)).collect::<Vec<_>>().join(" "))
     }
