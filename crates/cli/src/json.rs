@@ -2,7 +2,7 @@
 //! size as digits.
 //!
 //! ```
-//! use crate::json::{self, Object};
+//! use dolmen_cli::json::{self, Object};
 //!
 //! let header = Object::new().uint("cluster_id", 14841639068965178418).uint_or_none("revision", 0);
 //! let kv = Object::new().bytes("key", b"foo").text_or_none("value", "");

@@ -38,7 +38,7 @@
 //! fn greet(call: &Call) -> Result<(), Failure> {
 //!     let [name] = call.args() else { return Err(Failure::bad_args("greet needs one name")) };
 //!     for _ in 0..call.int("times") {
-//!         crate::print(format!("hello {name}\n"));
+//!         dolmen_cli::print(format!("hello {name}\n"));
 //!     }
 //!     Ok(())
 //! }

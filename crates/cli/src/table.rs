@@ -14,7 +14,7 @@ use crate::{escape, running};
 /// │ 127.0.0.1:2379 │    7 │
 /// └────────────────┴──────┘
 /// ";
-/// assert_eq!(crate::table::draw(&["endpoint", "hash"], &rows), drawn);
+/// assert_eq!(dolmen_cli::table::draw(&["endpoint", "hash"], &rows), drawn);
 /// ```
 pub fn draw(headings: &[&str], rows: &[Vec<String>]) -> String {
     let headings: Vec<String> = headings.iter().map(|heading| heading.to_uppercase().replace('_', " ")).collect();
