@@ -65,6 +65,10 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, Im
         None if applied == Index::ZERO => Version::V3_5,
         None => return Err(ImportError::Older { path }),
     };
+    // A restore and an export write a database that has every committed entry. Only a running member commits more.
+    if log.dolmen_commit > applied {
+        return Err(ImportError::LogOfDolmen { path, wal: layout.wal.clone() });
+    }
     let mark = last_mark.position().index;
     if mark > applied {
         return Err(ImportError::Behind { path, applied, mark });

@@ -67,6 +67,13 @@ pub enum ImportError {
     #[error("{} is from etcd 3.4 or older: upgrade the cluster to etcd 3.5 first", path.display())]
     Older { path: PathBuf },
     #[error(
+        "the log in {} is from an earlier run of Dolmen, and does not belong to {}: its writes would be applied on top of \
+         that data. After a restore, move the old log away, and restore again with the member's --wal-dir, or with \
+         nothing mounted at member/wal",
+        wal.display(), path.display()
+    )]
+    LogOfDolmen { path: PathBuf, wal: PathBuf },
+    #[error(
         "{} has applied index {applied}, behind the log's snapshot at {mark}: the database and the log do not \
          belong together",
         path.display()

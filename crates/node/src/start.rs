@@ -110,8 +110,8 @@ pub enum StartError {
     Machine(#[from] OpenError),
     #[error(
         "the store is at index {applied}, but no log begins at or before that index: write-ahead log files in {dir} \
-         are missing; bring them back, or remove the member from its cluster and start it again with an empty data \
-         directory"
+         are missing; check --wal-dir and that the log's disk is mounted, bring them back, or remove the member from \
+         its cluster and start it again with an empty data directory"
     )]
     MissingLog { applied: Index, dir: PathBuf },
     #[error(

@@ -6,7 +6,8 @@ use dolmen_types::{Index, Term};
 use crate::Metadata;
 
 const RESCUE: &str = ". Only the end of the log is missing, as in a copy of a running member: `dolmen rescue DATA_DIR` \
-                      makes a single-member cluster from the remaining data";
+                      makes a single-member cluster from the remaining data. If the log has a disk of its own, first check \
+                      that the right one is mounted";
 
 /// Why the log cannot be opened or written. After any of these, this process cannot use the log.
 #[derive(Debug, thiserror::Error)]

@@ -34,6 +34,8 @@ pub struct Recovered {
     pub metadata: Metadata,
     /// The last hard state in the log; all zero in a new log.
     pub hard_state: HardState,
+    /// The highest commit index that Dolmen has written in the segments that were read; etcd may have written more.
+    pub dolmen_commit: Index,
     /// Consecutive, starting right after the snapshot from which the log was opened.
     pub entries: Vec<Entry>,
     /// Snapshot records that the hard state has committed, oldest first, from the first segment that was read.
@@ -92,6 +94,7 @@ pub(crate) struct Replay<'a> {
     pub metadata_bytes: Option<Vec<u8>>,
     pub metadata: Option<Metadata>,
     pub hard_state: HardState,
+    dolmen_commit: Index,
     pub entries: Vec<Entry>,
     pub snapshots: Vec<Snapshot>,
     /// Whether a snapshot record equal to `from` was found.
@@ -129,6 +132,9 @@ impl Replay<'_> {
             RecordKind::State => {
                 self.hard_state =
                     HardState::decode(record.data).map_err(|e| format!("a hard state does not parse: {e}"))?;
+                if record.synced.is_some() {
+                    self.dolmen_commit = self.dolmen_commit.max(Index::new(self.hard_state.commit));
+                }
                 Ok(())
             }
             RecordKind::Snapshot => self.take_snapshot(record.data),
@@ -565,6 +571,7 @@ pub(crate) fn recover(
     let recovered = Recovered {
         metadata,
         hard_state: replay.hard_state,
+        dolmen_commit: replay.dolmen_commit,
         snapshots: replay.committed_snapshots(),
         entries: replay.entries,
         repaired: tail.torn.take(),

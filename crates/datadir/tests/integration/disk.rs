@@ -89,7 +89,7 @@ fn append(disk: &Arc<dyn Disk>, request: impl Fn(u64) -> InternalRaftRequest) {
     let vote = wal.metadata().node_id.get();
     wal.append(Some(&HardState { term: 3, vote, commit: 3 }), &entries).expect("appends");
     wal.close().expect("closes");
-    Wal::remove_slots(&**disk, dir).expect("removes");
+    common::as_written_by_etcd(&**disk, dir);
 }
 
 fn layout() -> Layout {
@@ -625,7 +625,7 @@ fn an_import_names_the_unsupported_data_that_it_refuses() {
     let joint = Entry { term: 3, index: 2, r#type: EntryType::EntryConfChangeV2 as i32, ..Entry::default() };
     wal.append(Some(&HardState { term: 3, vote: 0, commit: 2 }), &[joint]).expect("appends");
     wal.close().expect("closes");
-    Wal::remove_slots(&*disk, dir).expect("removes");
+    common::as_written_by_etcd(&*disk, dir);
     let error = import(&disk, &import_options(layout()), &mut Silent).expect_err("refused");
     let ImportError::Kind { index, kind } = error else { panic!("{error}") };
     assert_eq!((index, kind), (Index::new(2), "joint configuration change"));

@@ -71,6 +71,7 @@ fn directory(entries: &[Entry], applied: u64, stored: Option<ConfState>) -> Arc<
     let entries: Vec<_> = (BASE + 1..).zip(entries).map(|(index, it)| Entry { index, term: 4, ..it.clone() }).collect();
     wal.append(Some(&HardState { term: 4, vote: 0, commit: BASE + applied }), &entries).expect("a good disk");
     wal.close().expect("a good disk");
+    crate::common::as_written_by_etcd(&*disk, Path::new("/d/member/wal"));
     disk
 }
 

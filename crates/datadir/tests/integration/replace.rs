@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use dolmen_datadir::{
     ExportError, ImportError, InPlaceOptions, Misplacement, Operation, ReplaceError, RevertError, RevertOptions,
-    Silent, export_in_place_on, import, misplaced, remove_imported, revert_on, survivor_on,
+    Silent, export_in_place_on, import, misplaced, remove_imported, restore_on, revert_on, survivor_on,
 };
 use dolmen_env::{Disk, Fault, Mono, SimDisk};
 use dolmen_node::Layout;
@@ -15,7 +15,7 @@ use dolmen_revlog::Hint;
 use dolmen_wal::{Wal, WalError};
 
 use crate::common::mounts::Mounted;
-use crate::common::{SEGMENT, content, put};
+use crate::common::{SEGMENT, content, options, put};
 use crate::disk::{check_imported, etcds_directory, files, import_options, machine, stop_everywhere};
 
 /// The name that keeps every program from starting.
@@ -278,6 +278,17 @@ fn a_log_that_is_older_than_the_store_counts_as_incomplete() {
         drop(store);
         assert_eq!(is_incomplete(), index == 5, "the log ends at 4, and the store at {index}");
     }
+}
+
+#[test]
+fn the_log_of_an_earlier_member_is_not_applied_to_restored_data() {
+    let sim = BY_FLAG.imported();
+    sim.rename(Path::new("/d"), Path::new("/old")).unwrap();
+    // The restore lacks --wal-dir, and gives the member the same ids as before.
+    restore_on(&BY_FLAG.disk(&sim), &options(), SEGMENT, &mut Silent).unwrap();
+    let refused = BY_FLAG.import(&sim);
+    assert!(matches!(refused, Err(ImportError::LogOfDolmen { .. })), "{refused:?}");
+    PLAIN.import(&sim).unwrap();
 }
 
 #[test]

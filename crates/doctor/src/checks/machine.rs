@@ -142,7 +142,10 @@ pub fn copies(cluster: &Cluster) -> Option<Verdict> {
         };
         Ok(Verdict::warn(format!("{} keeps {} of etcd's files that it does not use.", member.name, size(total)))
             .evidence(copies.iter().map(|(path, bytes)| format!("{}: {path:?} takes {}", member.name, size(*bytes))))
-            .fix("Delete these folders once you no longer need the state at that migration or restore."))
+            .fix(
+                "Delete these folders once you no longer need the state at that migration or restore. If one is or has a \
+                 mount or a link, keep it: see the guide \"Keep the log on its own disk\".",
+            ))
     })
 }
 

@@ -37,10 +37,12 @@ impl From<StartError> for Failure {
 
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {
-        let of_data = matches!(error, ImportError::Wal(_) | ImportError::Database { .. });
+        let of_data =
+            matches!(error, ImportError::Wal(_) | ImportError::Database { .. } | ImportError::LogOfDolmen { .. });
         let text = format!("cannot import the etcd data directory: {}", explained(&error));
         let reason = match &error {
             ImportError::Wal(WalError::Corrupt { .. }) => Reason::WalDamaged,
+            ImportError::LogOfDolmen { .. } => Reason::WrongWal,
             ImportError::Older { .. } => Reason::EtcdTooOld,
             ImportError::Newer { .. } => Reason::EtcdTooNew,
             ImportError::V2Keys { .. } => Reason::V2Keys,

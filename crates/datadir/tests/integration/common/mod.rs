@@ -4,6 +4,7 @@
 
 pub mod mounts;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +12,9 @@ use bytes::Bytes;
 use dolmen_bolt::{BoltReader, BoltWriter, HashingWriter, MemorySource, PagePlan, Source};
 use dolmen_datadir::RestoreOptions;
 use dolmen_env::{Disk, OpenMode, SimDisk};
-use dolmen_wal::WalOptions;
+use dolmen_proto::walpb::Record;
+use dolmen_wal::{Inspected, Wal, WalOptions};
+use prost::Message;
 
 /// Segments that fit the simulated disk.
 pub const SEGMENT: WalOptions = WalOptions { segment_bytes: 16 << 10 };
@@ -71,4 +74,24 @@ pub fn content(disk: &dyn Disk, path: &Path) -> Option<MemorySource> {
         source.for_each(&name, &mut take).expect("pairs");
     }
     Some(all)
+}
+
+/// Rewrites a log without the fields by which Dolmen's records differ from etcd's, and removes its slots.
+pub fn as_written_by_etcd(disk: &dyn Disk, dir: &Path) {
+    Wal::remove_slots(disk, dir).expect("a good disk");
+    let mut segments = BTreeMap::<u64, Vec<u8>>::new();
+    let mut encode = |found: Inspected<'_>| {
+        let data = Bytes::copy_from_slice(found.data);
+        let record = Record { r#type: found.kind as i64, crc: found.crc, data }.encode_to_vec();
+        let padding = record.len().next_multiple_of(8) - record.len();
+        let top_byte = if padding == 0 { 0 } else { 0x80 + padding as u64 };
+        let segment = segments.entry(found.seq).or_default();
+        segment.extend((record.len() as u64 | top_byte << 56).to_le_bytes());
+        segment.extend(record.into_iter().chain(vec![0; padding]));
+    };
+    dolmen_wal::inspect(disk, dir, &mut encode).expect("a whole log");
+    let names = disk.read_dir(dir).expect("a good disk").into_iter().filter(|name| name.ends_with(".wal"));
+    for (name, bytes) in names.zip(segments.values()) {
+        disk.write_atomic(&dir.join(name), bytes).expect("a good disk");
+    }
 }

@@ -45,10 +45,7 @@ fn reported(member: &Member) -> Option<Verdict> {
     let condition = member.reported(Kind::FilesMisplaced).next()?;
     let status = if condition.reason == Reason::Log { Status::Fail } else { Status::Warn };
     let verdict = Verdict::new(status, format!("{} {SUMMARY}.", member.name));
-    Some(
-        verdict
-            .fix("Run `dolmen doctor` as root on its machine, which prints the steps. Do not reboot it before that."),
-    )
+    Some(verdict.fix("Follow the steps that it has logged at its start, before its machine reboots."))
 }
 
 fn with_repair(host: &Host, found: &Misplaced, verdict: Verdict) -> Verdict {
