@@ -95,7 +95,8 @@ pub fn on_a_dedicated_disk(world: &World) -> Result {
     let line = line.trim_end_matches(" && systemctl enable --now etcd");
     let line = line.replace("-u etcd -- dolmen", "-u nobody -- ./dolmen").replace("/var/lib/etcd/default", "m0");
     std::fs::copy(&world.server, world.dir.join("dolmen")).map_err(|error| error.to_string())?;
-    let script = format!("PATH=$PATH:/usr/sbin; chmod 755 . && chown -R nobody m0 && {line} && find m0 ! -user nobody");
+    let script =
+        format!("PATH=$PATH:/usr/sbin; chmod 755 . && chown -R nobody m0 && {line} >&2 && find m0 ! -user nobody");
     let foreign = run::text(Command::new("sh").args(["-c", &script]).current_dir(&world.dir))?;
     ensure(foreign.is_empty(), format!("etcd's user does not own {foreign}"))?;
     cluster.set_program(&world.etcd);
