@@ -61,9 +61,9 @@ impl Lab {
         self.numbers().try_for_each(|number| act(&self.on(number)).map(drop).map_err(|why| format!("m{number}: {why}")))
     }
 
-    /// Copies a file of the host to m1.
-    pub fn copy(&self, file: &Path, to: &str) -> Result {
-        run::text(self.script("copy", [1]).arg(file).arg(to)).map(drop)
+    /// Copies a file of the host into a folder of m1.
+    pub fn copy(&self, file: &Path, folder: &str) -> Result {
+        run::text(self.script("copy", [1]).arg(file).arg(folder)).map(drop)
     }
 
     /// Copies a small folder from m1 to all machines.

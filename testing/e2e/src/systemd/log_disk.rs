@@ -77,7 +77,8 @@ pub fn by_link(lab: &Lab) -> Result {
 fn migrate_with_0_4_0(lab: &Lab) -> Result<Terminal> {
     let machine = etcd_with_log_disk(lab, &mount())?;
     machine.run("mv /usr/bin/dolmen /usr/bin/dolmen.new")?;
-    lab.copy(&earlier_server(RELEASE_0_4_0)?, "/usr/bin/dolmen")?;
+    lab.copy(&earlier_server(RELEASE_0_4_0)?, "/opt/earlier")?;
+    machine.run("install /opt/earlier/* /usr/bin/dolmen")?;
     Unit::Etcd.migrate(&machine)?;
     lab.write()?;
     Ok(machine)
