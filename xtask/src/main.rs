@@ -32,6 +32,7 @@ mod runner;
 mod sim;
 mod test;
 mod tidy;
+mod vm;
 
 use std::process::ExitCode;
 
@@ -72,6 +73,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             lint the console's pages and test them in Chromium; or take their screenshots, the README's too;
                             or format them; needs Node.js, chromium, openssl and Go
   sim [ARGUMENTS]           the simulator, optimized; arguments are its own
+  vm [--from N] [--seeds N] [--seed N] [--twice] [--jobs N] [--server PATH]
+                            real members, clients and faults in an emulated machine that repeats a seed exactly; needs Go and qemu
+                            (--seed: only that one, with its steps; --twice: the first seed must print the same again)
   crash [--quick]           power loss and kill -9
   power-loss [--rounds N] [--server PATH]
                             three members on ext4 and XFS lose power under writes; needs root and xfsprogs
@@ -97,7 +101,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             stages faults, and checks that `ctl doctor` names each cause first; needs Go
   controllers [--only SCENARIO] [--seed N] [--server PATH]
                             undo and a full quota under Kubernetes; needs kube-apiserver, kube-controller-manager and kubectl
-  kube [--only chart|kubeadm|SCENARIO,...] [--nodes N] [--server PATH [--dist FOLDER]] [--etcd PATH]
+  kube [--only chart|nodes|kubeadm|SCENARIO,...] [--nodes N] [--server PATH [--dist FOLDER]] [--etcd PATH]
                             the chart and the guides for Kubernetes, in a lab with kubeadm; needs root and Go
   kube --image REPOSITORY:TAG [--shell-image IMAGE] [--seaweed-image IMAGE] [--only SCENARIO,...]
                             the chart and the images of `dist` on the cluster that KUBECONFIG names; needs helm, kubectl, openssl
@@ -181,6 +185,7 @@ fn main() -> ExitCode {
             Err(why) => Err(why),
         },
         "previous" => return run::conclude(command, previous::run(rest)),
+        "vm" => return run::conclude(command, vm::run(rest)),
         "tidy" => tidy::run(rest),
         "codegen" => codegen::run(rest),
         "reference" => reference::run(rest),
