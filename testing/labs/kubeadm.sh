@@ -11,16 +11,19 @@ usage() {
     cat >&2 <<'END'
 usage: kubeadm.sh LAB COMMAND
 
-LAB is a folder for the lab's state. Its control-plane nodes are m1 to m9, at 10.0.0.1 to 10.0.0.9.
+LAB is a folder for the lab's state. Its nodes are m1 to m9, at 10.0.0.1 to 10.0.0.9.
 
   init SERVER                   create a cluster on m1, with the program SERVER in the image of kubeadm's etcd
   join MACHINE...               add control-plane nodes
+  join-worker MACHINE...        add nodes without a control plane, each with volumes of its own
   run MACHINE COMMAND...        run a command as root, in /root
   client COMMAND...             run kubectl or helm with the host's files, and m1's network and cluster
   copy MACHINE FILE... FOLDER   copy files or folders into the machine
   up MACHINE...                 boot; a new machine has a kubelet, and no cluster
   reboot MACHINE...             kill, and boot
   kill MACHINE...               kill all processes; the files stay
+  disconnect MACHINE...         drop all packets to and from the other machines, until connect or the next boot
+  connect MACHINE...            let them pass again
   destroy                       kill all machines, and delete the lab
   check                         say why a lab cannot start here, if so
 END
@@ -106,10 +109,10 @@ client() {
         env -i "PATH=$lab/m1/tools/bin:$PATH" "HOME=$lab" "KUBECONFIG=$lab/m1/root/root/.kube/config" "$@"
 }
 
-# set_up MACHINE init|join
+# set_up MACHINE init|join|join-worker
 set_up() {
     local log=$lab/$1/kubeadm.log
-    copy "$1" "$lab/etcd" /opt/lab
+    [[ $2 == join-worker ]] || copy "$1" "$lab/etcd" /opt/lab
     (run "$1" /opt/lab/cluster.sh "$2") &>"$log" || fail "kubeadm $2 failed; $log ends with:"$'\n'"$(tail -n 20 "$log")"
 }
 
@@ -128,6 +131,26 @@ join() {
         up "$node"
         run m1 /opt/lab/cluster.sh credentials | run "$node" tar -x -C /etc/kubernetes
         set_up "$node" join
+    done
+}
+
+join_worker() {
+    local node
+    running m1 >/dev/null
+    for node; do
+        up "$node"
+        run m1 /opt/lab/cluster.sh worker-credentials | run "$node" tar -x -C /etc/kubernetes
+        set_up "$node" join-worker
+    done
+}
+
+# set_ports SETTING MACHINE...: changes the switch's side of the links, so that the machines see no change in theirs.
+set_ports() {
+    local node
+    for node in "${@:2}"; do
+        running "$node" >/dev/null
+        # shellcheck disable=SC2086 # It may hold two words.
+        nsenter --target "$(pid_of switch)" --net ip link set "$node" $1
     done
 }
 
@@ -156,5 +179,8 @@ reboot)
     up "$@"
     ;;
 kill) stop KILL "$@" ;;
+join-worker) join_worker "$@" ;;
+disconnect) set_ports nomaster "$@" ;;
+connect) set_ports "master switch" "$@" ;;
 *) usage ;;
 esac

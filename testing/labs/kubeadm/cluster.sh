@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # Makes a node of the lab part of a cluster. It runs on the node.
 #
-#   init, join    run kubeadm, with the program /opt/lab/etcd in etcd's image
-#   credentials   print what a joining node needs in /etc/kubernetes, as a tarball
-#   addons        after a `kubeadm init` of your own: set up kubectl, DNS and volumes
+#   init, join           run kubeadm, with the program /opt/lab/etcd in etcd's image
+#   join-worker          join without a control plane, and offer volumes
+#   credentials          print what a joining node needs in /etc/kubernetes, as a tarball
+#   worker-credentials   the same for a worker
+#   addons               after a `kubeadm init` of your own: set up kubectl, DNS and volumes
 set -euo pipefail
 
 if [[ ! -e /run/lab-booted ]]; then
@@ -25,18 +27,28 @@ use_own_api_server() {
     sed "s/api.lab:/$address:/" /etc/kubernetes/admin.conf >/root/.kube/config
 }
 
-# Nothing provisions volumes, and a released one is not used again.
-volumes() {
-    for number in {1..80}; do
-        mkdir -p "/var/lib/volumes/$number"
-        sed "s/NUMBER/$number/" volume.yaml
-    done
+# create_volumes NAME...: nothing provisions volumes, and a released one is not used again.
+create_volumes() {
+    local name
+    for name; do
+        mkdir -p "/var/lib/volumes/$name"
+        sed "s/NUMBER/$name/; s/\[m1\]/[$HOSTNAME]/" volume.yaml
+    done | kubectl create --validate=false -f -
+}
+
+create_token() {
+    kubeadm token create --kubeconfig /root/.kube/config >/etc/kubernetes/token
+}
+
+join() {
+    sed -i "s/ADDRESS/$address/; s/TOKEN/$(</etc/kubernetes/token)/" join.yaml
+    kubeadm join --config join.yaml
 }
 
 addons() {
     use_own_api_server
     kubectl apply --server-side --force-conflicts -f addons.yaml
-    volumes | kubectl create --validate=false -f -
+    create_volumes {1..80}
     kubectl -n kube-system rollout status deployment coredns --timeout 5m
     kubectl wait --for create serviceaccount/default --timeout 2m
 }
@@ -49,13 +61,23 @@ init)
     ;;
 join)
     import_etcd
-    sed -i "s/ADDRESS/$address/; s/TOKEN/$(</etc/kubernetes/token)/" join.yaml
-    kubeadm join --config join.yaml
+    join
     use_own_api_server
     ;;
+join-worker)
+    sed -i '/^controlPlane:/d; /localAPIEndpoint:/d' join.yaml
+    join
+    mv /etc/kubernetes/admin.conf /root/.kube/config
+    create_volumes "$HOSTNAME"-{1..5}
+    kubectl wait --for condition=Ready "node/$HOSTNAME" --timeout 5m
+    ;;
 credentials)
-    kubeadm token create --kubeconfig /root/.kube/config >/etc/kubernetes/token
+    create_token
     tar -C /etc/kubernetes -c token pki/{ca,front-proxy-ca,etcd/ca}.{crt,key} pki/sa.{key,pub}
+    ;;
+worker-credentials)
+    create_token
+    tar -C /etc/kubernetes -c token admin.conf
     ;;
 addons) addons ;;
 *) exit 2 ;;
