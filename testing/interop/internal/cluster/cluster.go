@@ -33,6 +33,17 @@ type Config struct {
 	Dir string
 	// Flags are added to every member's command line.
 	Flags []string
+	// Hosts places each member and spare. Empty: all run on loopback, with their data in Dir.
+	Hosts []Host
+}
+
+// Host is where a member runs.
+type Host struct {
+	// Client is host:port, and Peer a URL.
+	Client, Peer string
+	DataDir      string
+	// Launcher precedes the server's command line, and must replace itself with the server.
+	Launcher []string
 }
 
 // Member is one server process and what it needs to start again.
@@ -44,9 +55,10 @@ type Member struct {
 	// Log is the file that takes the process's output.
 	Log string
 
-	name  string
-	peer  string
-	flags []string
+	name     string
+	peer     string
+	flags    []string
+	launcher []string
 	// initial lists the members that it is told of, and state is that of their cluster.
 	initial []string
 	state   string
@@ -94,19 +106,22 @@ func prepare(config Config) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	ports, err := freePorts(2 * (config.Members + config.Spares))
-	if err != nil {
-		return nil, err
+	hosts := config.Hosts
+	if len(hosts) == 0 {
+		if hosts, err = onLoopback(config.Members+config.Spares, dir); err != nil {
+			return nil, err
+		}
 	}
 	var initial []string
-	for i := range config.Members + config.Spares {
+	for i, host := range hosts {
 		m := &Member{
-			name:    fmt.Sprintf("m%d", i),
-			Client:  fmt.Sprintf("127.0.0.1:%d", ports[2*i]),
-			peer:    fmt.Sprintf("http://127.0.0.1:%d", ports[2*i+1]),
-			DataDir: filepath.Join(dir, fmt.Sprintf("m%d.etcd", i)),
-			Log:     filepath.Join(dir, fmt.Sprintf("m%d.log", i)),
-			flags:   config.Flags,
+			name:     fmt.Sprintf("m%d", i),
+			Client:   host.Client,
+			peer:     host.Peer,
+			DataDir:  host.DataDir,
+			Log:      filepath.Join(dir, fmt.Sprintf("m%d.log", i)),
+			flags:    config.Flags,
+			launcher: host.Launcher,
 		}
 		binary := config.Binary
 		if i > 0 && i <= len(config.Others) {
@@ -126,6 +141,22 @@ func prepare(config Config) (*Cluster, error) {
 		m.initial, m.state = initial, "new"
 	}
 	return c, nil
+}
+
+func onLoopback(count int, dir string) ([]Host, error) {
+	ports, err := freePorts(2 * count)
+	if err != nil {
+		return nil, err
+	}
+	hosts := make([]Host, count)
+	for i := range hosts {
+		hosts[i] = Host{
+			Client:  fmt.Sprintf("127.0.0.1:%d", ports[2*i]),
+			Peer:    fmt.Sprintf("http://127.0.0.1:%d", ports[2*i+1]),
+			DataDir: filepath.Join(dir, fmt.Sprintf("m%d.etcd", i)),
+		}
+	}
+	return hosts, nil
 }
 
 // Endpoints lists the client addresses, also of members that may join later.
@@ -192,7 +223,8 @@ func (m *Member) Start() error {
 		return err
 	}
 	defer log.Close()
-	process := exec.Command(m.program(), append([]string{
+	command := slices.Concat(m.launcher, []string{
+		m.program(),
 		"--name=" + m.name,
 		"--data-dir=" + m.DataDir,
 		"--listen-client-urls=http://" + m.Client,
@@ -202,7 +234,8 @@ func (m *Member) Start() error {
 		"--initial-cluster=" + strings.Join(m.initial, ","),
 		"--initial-cluster-token=interop",
 		"--initial-cluster-state=" + m.state,
-	}, m.flags...)...)
+	}, m.flags)
+	process := exec.Command(command[0], command[1:]...)
 	process.Stdout, process.Stderr = log, log
 	if err := process.Start(); err != nil {
 		return err
@@ -244,6 +277,23 @@ func (m *Member) Terminate(patience time.Duration) error {
 		m.Kill()
 		return fmt.Errorf("%s did not stop within %s (see %s)", m.name, patience, m.Log)
 	}
+}
+
+// String is the member's name.
+func (m *Member) String() string { return m.name }
+
+// Process is the one that was started last.
+func (m *Member) Process() *os.Process {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.process.Process
+}
+
+// ExitState tells how the last process ended. It must have exited.
+func (m *Member) ExitState() *os.ProcessState {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.process.ProcessState
 }
 
 // Exited tells whether no process runs: it ended by itself, was killed, or never started.

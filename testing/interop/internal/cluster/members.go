@@ -21,6 +21,20 @@ func (c *Cluster) Join(ctx context.Context) error {
 		return errors.New("no member is left that could join")
 	}
 	m := c.Spares[0]
+	if err := c.Add(ctx, m, true); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(m.DataDir); err != nil {
+		return err
+	}
+	if err := m.Start(); err != nil {
+		return err
+	}
+	return c.Promote(ctx, m)
+}
+
+// Add adds a spare member as a learner or a voter, and gives it the flags to join. It does not start it.
+func (c *Cluster) Add(ctx context.Context, m *Member, isLearner bool) error {
 	err := c.until(ctx, func(ctx context.Context, client *clientv3.Client) (bool, error) {
 		list, err := client.MemberList(ctx)
 		if err != nil {
@@ -29,24 +43,28 @@ func (c *Cluster) Join(ctx context.Context) error {
 		if find(list.Members, m) != nil {
 			return true, nil
 		}
-		_, err = client.MemberAddAsLearner(ctx, []string{m.peer})
+		add := client.MemberAdd
+		if isLearner {
+			add = client.MemberAddAsLearner
+		}
+		_, err = add(ctx, []string{m.peer})
 		return false, err
 	})
 	if err != nil {
 		return fmt.Errorf("adding %s: %w", m.name, err)
 	}
-	c.Spares, c.Members = c.Spares[1:], append(slices.Clone(c.Members), m)
+	c.Spares = slices.DeleteFunc(slices.Clone(c.Spares), func(other *Member) bool { return other == m })
+	c.Members = append(slices.Clone(c.Members), m)
 	m.initial, m.state = nil, "existing"
 	for _, member := range c.Members {
 		m.initial = append(m.initial, member.name+"="+member.peer)
 	}
-	if err := os.RemoveAll(m.DataDir); err != nil {
-		return err
-	}
-	if err := m.Start(); err != nil {
-		return err
-	}
-	err = c.until(ctx, func(ctx context.Context, client *clientv3.Client) (bool, error) {
+	return nil
+}
+
+// Promote makes a learner a voter once it has caught up.
+func (c *Cluster) Promote(ctx context.Context, m *Member) error {
+	err := c.until(ctx, func(ctx context.Context, client *clientv3.Client) (bool, error) {
 		list, err := client.MemberList(ctx)
 		if err != nil {
 			return false, err

@@ -1,0 +1,109 @@
+//! A machine that qemu emulates, with Debian's kernel and without a network device.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use dolmen_harness::draw;
+
+use crate::run::{self, Result};
+
+/// The host's time for one boot. It only ends a machine that hangs.
+const LIMIT: Duration = Duration::from_secs(30 * 60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Architecture {
+    Amd64,
+    Arm64,
+}
+
+impl Architecture {
+    /// The one that a program was built for.
+    pub fn of(program: &Path) -> Result<Self> {
+        let mut header = [0; 20];
+        let read = File::open(program).and_then(|mut file| file.read_exact(&mut header));
+        read.map_err(|error| format!("{}: {error}", program.display()))?;
+        match header {
+            [0x7f, b'E', b'L', b'F', .., 62, 0] => Ok(Self::Amd64),
+            [0x7f, b'E', b'L', b'F', .., 183, 0] => Ok(Self::Arm64),
+            _ => Err(format!("{} is not a program for x86-64 or arm64", program.display())),
+        }
+    }
+
+    /// Debian and Go use the same name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Amd64 => "amd64",
+            Self::Arm64 => "arm64",
+        }
+    }
+
+    fn emulator(self) -> Command {
+        let (program, model) = match self {
+            Self::Amd64 => ("qemu-system-x86_64", ["-machine", "pc", "-cpu", "Haswell,-hle,-rtm,-erms,check=off"]),
+            Self::Arm64 => ("qemu-system-aarch64", ["-machine", "virt", "-cpu", "neoverse-n1"]),
+        };
+        let mut command = Command::new(program);
+        command.args(model);
+        command
+    }
+
+    fn console(self) -> &'static str {
+        match self {
+            Self::Amd64 => "ttyS0",
+            Self::Arm64 => "ttyAMA0",
+        }
+    }
+}
+
+pub struct Machine {
+    architecture: Architecture,
+    kernel: PathBuf,
+    initramfs: PathBuf,
+}
+
+pub fn scripts() -> PathBuf {
+    run::root().join("testing/labs/vm")
+}
+
+impl Machine {
+    /// A machine with the base files and those in the folder `files`, which must have `init`. The initramfs is written
+    /// beside that folder.
+    pub fn new(architecture: Architecture, files: &Path) -> Result<Self> {
+        let image = image(architecture)?;
+        let initramfs = files.with_extension("cpio");
+        let output = File::create(&initramfs).map_err(|error| format!("{}: {error}", initramfs.display()))?;
+        run::text(Command::new(scripts().join("pack.sh")).arg(image.join("root")).arg(files).stdout(output))?;
+        Ok(Self { architecture, kernel: image.join("kernel"), initramfs })
+    }
+
+    /// Runs the machine until it reboots or panics, and passes on each line of its console. `parameters` go to the
+    /// kernel, and `options` to qemu.
+    pub fn boot(&self, parameters: &str, options: &[&str], see: &mut dyn FnMut(&str)) -> Result {
+        let console = self.architecture.console();
+        let mut qemu = self.architecture.emulator();
+        qemu.args(["-accel", "tcg", "-m", "2048", "-nodefaults", "-no-user-config", "-nic", "none", "-no-reboot"]);
+        qemu.args(["-display", "none", "-serial", "stdio"]).args(options);
+        qemu.arg("-kernel").arg(&self.kernel).arg("-initrd").arg(&self.initramfs);
+        qemu.arg("-append").arg(format!("console={console} quiet panic=-1 {FASTER} {parameters}"));
+        run::watch(&mut qemu, Some(LIMIT), see)?.ok(&qemu)
+    }
+}
+
+/// Parameters of the kernel that save instructions.
+const FASTER: &str = "mitigations=off init_on_alloc=0 nokaslr cryptomgr.notests apparmor=0 audit=0";
+
+/// Fetches the kernel and the base files, unless the present script has done so before.
+fn image(architecture: Architecture) -> Result<PathBuf> {
+    let script = scripts().join("image.sh");
+    let version = draw::rank(0, &run::read(&script)?);
+    let image = run::target().join("labs").join(format!("vm-{}-{version:016x}", architecture.name()));
+    if !image.exists() {
+        let partial = image.with_extension(std::process::id().to_string());
+        run::text(Command::new(script).arg(architecture.name()).arg(&partial))?;
+        std::fs::rename(&partial, &image).map_err(|error| format!("{}: {error}", image.display()))?;
+    }
+    Ok(image)
+}

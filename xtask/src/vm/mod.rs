@@ -1,0 +1,104 @@
+//! `cargo xtask vm`: the unchanged server in an emulated machine.
+
+mod machine;
+mod seeds;
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use self::seeds::Explorer;
+use crate::builds;
+use crate::run::{self, Arguments, Result, Scratch};
+
+struct Options {
+    server: Option<PathBuf>,
+    seeds: Range<u64>,
+    jobs: usize,
+    /// Whether the first seed runs twice, and must print the same.
+    checks_repetition: bool,
+    is_verbose: bool,
+}
+
+fn parse(arguments: &[String]) -> Result<Options> {
+    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut options = Options { server: None, seeds: 0..4, jobs, checks_repetition: false, is_verbose: false };
+    let (mut first, mut count) = (0, options.seeds.end);
+    let mut arguments = Arguments::new(arguments);
+    while let Some(name) = arguments.next_name() {
+        match name {
+            "--server" => options.server = Some(arguments.parsed(name)?),
+            "--seed" => (first, count, options.is_verbose) = (arguments.parsed(name)?, 1, true),
+            "--from" => first = arguments.parsed(name)?,
+            "--seeds" => count = arguments.parsed::<std::num::NonZeroU64>(name)?.get(),
+            "--jobs" => options.jobs = arguments.parsed::<std::num::NonZeroUsize>(name)?.get(),
+            "--twice" => options.checks_repetition = true,
+            other => return Err(format!("unknown argument {other:?}: see `cargo xtask help`")),
+        }
+    }
+    options.seeds = first..first.checked_add(count).ok_or("the seeds are too large")?;
+    Ok(options)
+}
+
+/// Runs `cargo xtask vm` with the given arguments.
+pub fn run(arguments: &[String]) -> Result {
+    let options = parse(arguments)?;
+    let server = options.server.clone().map_or_else(|| builds::program("dolmen"), Ok)?;
+    let scratch = Scratch::new("vm")?;
+    let explorer = Explorer::new(&server, &scratch, options.is_verbose)?;
+
+    let (waiting, failed) = (Mutex::new(options.seeds.clone()), Mutex::new(Vec::new()));
+    let next = || waiting.lock().expect("no worker panics").next();
+    std::thread::scope(|scope| {
+        for _ in 0..options.jobs {
+            scope.spawn(|| {
+                while let Some(seed) = next() {
+                    if !passes(&explorer, seed, &options) {
+                        failed.lock().expect("no worker panics").push(seed);
+                    }
+                }
+            });
+        }
+    });
+    let mut failed = failed.into_inner().expect("no worker panics");
+    failed.sort_unstable();
+    match failed.first() {
+        None => Ok(()),
+        Some(first) => Err(format!(
+            "the seeds {failed:?} have failed; to repeat one: cargo xtask vm --seed {first} --server {}",
+            server.display()
+        )),
+    }
+}
+
+/// Runs one seed, and reports it. Its results stay if it fails, or is the only one.
+fn passes(explorer: &Explorer, seed: u64, options: &Options) -> bool {
+    let folder = run::target().join("vm").join(seed.to_string());
+    let outcome = explore(explorer, seed, &folder, options);
+    match &outcome {
+        Ok(summary) => println!("seed {seed}: {summary}"),
+        Err(why) => println!("seed {seed} FAILED: {why}; see {}", folder.display()),
+    }
+    run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
+    outcome.is_ok()
+}
+
+fn explore(explorer: &Explorer, seed: u64, folder: &Path, options: &Options) -> Result<String> {
+    if folder.exists() {
+        run::remove(folder)?;
+    }
+    let console = explorer.play(seed)?;
+    let mut summary = explorer.judge(&console, folder)?;
+    if options.checks_repetition && seed == options.seeds.start {
+        let second = explorer.play(seed)?;
+        if second != console {
+            explorer.judge(&second, &folder.join("second"))?;
+            return Err("a second run has printed something else".into());
+        }
+        summary += "; a second run is identical";
+    }
+    if !options.is_verbose {
+        run::remove(folder)?;
+    }
+    Ok(summary)
+}
