@@ -19,6 +19,7 @@ LAB is a folder for the lab's state. Its machines are m1 to m9, at 10.0.0.1 to 1
   down MACHINE...               shut down; the files stay
   kill MACHINE...               kill all processes; the files stay
   destroy                       kill all machines, and delete the lab
+  image                         print the folder with the files of a fresh machine
 END
     exit 2
 }
@@ -95,7 +96,7 @@ power_off=RTMIN+4
 case $action in
 run) [[ $# -ge 2 && $1 == m[1-9] ]] ;;
 copy) [[ $# -ge 3 && $1 == m[1-9] ]] ;;
-destroy) (($# == 0)) ;;
+destroy | image) (($# == 0)) ;;
 *) [[ "$* " =~ ^(m[1-9] )+$ ]] ;;
 esac || usage
 
@@ -110,5 +111,9 @@ reboot)
 down) stop "$power_off" "$@" ;;
 kill) stop KILL "$@" ;;
 destroy) destroy ;;
+image)
+    fetch_image
+    echo "$image"
+    ;;
 *) usage ;;
 esac

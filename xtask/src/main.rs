@@ -76,6 +76,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   vm [--from N] [--seeds N] [--seed N] [--twice] [--jobs N] [--server PATH]
                             real members, clients and faults in an emulated machine that repeats a seed exactly; needs Go and qemu
                             (--seed: only that one, with its steps; --twice: the first seed must print the same again)
+  vm units [--server PATH]  the package's units and doctor under cgroup v2, on Debian in that machine; needs root
   crash [--quick]           power loss and kill -9
   power-loss [--rounds N] [--server PATH]
                             three members on ext4 and XFS lose power under writes; needs root and xfsprogs

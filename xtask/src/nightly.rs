@@ -6,7 +6,7 @@ use crate::go::GoBinary;
 use crate::plan::{self, Need, Stage};
 use crate::previous::{self, RELEASE};
 use crate::run::{self, Arguments, Result};
-use crate::{asan, builds, candidate, codegen, dist, fuzz, kube, lint, sim};
+use crate::{asan, builds, candidate, codegen, dist, fuzz, kube, lint, sim, vm};
 
 /// The commit of the last release whose backups have no timelines.
 const BEFORE_TIMELINES: &str = "61d79d9";
@@ -122,6 +122,18 @@ pub const STAGES: &[Stage] = &[
         what: "an import, export, restore, rescue and join, killed at each call that changes a file",
         needs: SERVER_AND_GO,
         run: || e2e(&["crash-points"]),
+    },
+    Stage {
+        name: "vm",
+        what: "100 seeds of real members in an emulated machine, which change daily",
+        needs: &[Need::Server, Need::Go, Need::Other(vm::check_tools)],
+        run: || vm::stage(&candidate::server()?, sim::today() * 100, 100),
+    },
+    Stage {
+        name: "vm-units",
+        what: "the package's units and doctor under cgroup v2",
+        needs: &[Need::Server, Need::Other(vm::check_tools)],
+        run: || vm::units::run(&candidate::server()?),
     },
     Stage {
         name: "salvage",

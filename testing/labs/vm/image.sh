@@ -5,10 +5,10 @@ set -euo pipefail
 architecture=$1
 image=$2
 mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian}
-programs=(bin/ip sbin/tc sbin/dmsetup sbin/mke2fs)
+programs=(bin/ip bin/ss sbin/tc sbin/dmsetup sbin/mke2fs)
 # For a server that is not static.
 libraries=(libgcc_s.so.1 libm.so.6)
-modules=(veth sch_netem brd dm-mod dm-delay virtio_pci virtio_blk ext4 crc32c_generic)
+modules=(veth sch_netem tcp_diag brd dm-mod dm-delay virtio_pci virtio_blk ext4 crc32c_generic)
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

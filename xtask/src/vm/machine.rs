@@ -42,7 +42,7 @@ impl Architecture {
 
     fn emulator(self) -> Command {
         let (program, model) = match self {
-            Self::Amd64 => ("qemu-system-x86_64", ["-machine", "pc", "-cpu", "Haswell,-hle,-rtm,-erms,check=off"]),
+            Self::Amd64 => ("qemu-system-x86_64", ["-machine", "pc", "-cpu", "Westmere,+rdrand"]),
             Self::Arm64 => ("qemu-system-aarch64", ["-machine", "virt", "-cpu", "neoverse-n1"]),
         };
         let mut command = Command::new(program);
@@ -92,8 +92,8 @@ impl Machine {
     }
 }
 
-/// Parameters of the kernel that save instructions.
-const FASTER: &str = "mitigations=off init_on_alloc=0 nokaslr cryptomgr.notests apparmor=0 audit=0";
+/// Parameters of the kernel that save the emulator work.
+const FASTER: &str = "mitigations=off init_on_alloc=0 nokaslr norandmaps transparent_hugepage=never cryptomgr.notests apparmor=0 audit=0";
 
 /// Fetches the kernel and the base files, unless the present script has done so before.
 fn image(architecture: Architecture) -> Result<PathBuf> {

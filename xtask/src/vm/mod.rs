@@ -2,6 +2,7 @@
 
 mod machine;
 mod seeds;
+pub mod units;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::sync::Mutex;
 
 use self::seeds::Explorer;
 use crate::builds;
+use crate::plan::Need;
 use crate::run::{self, Arguments, Result, Scratch};
 
 struct Options {
@@ -40,9 +42,35 @@ fn parse(arguments: &[String]) -> Result<Options> {
     Ok(options)
 }
 
+/// Checks that the machine can run; the error says what to install.
+pub fn check_tools() -> Result {
+    let programs =
+        [("qemu-system-x86_64", "qemu-system-x86"), ("cpio", "cpio"), ("readelf", "binutils"), ("apt-get", "apt")];
+    for (program, package) in programs {
+        Need::Program(program, "")
+            .check(true)
+            .map_err(|_| format!("{program} is missing: install Debian's {package}"))?;
+    }
+    Ok(())
+}
+
 /// Runs `cargo xtask vm` with the given arguments.
 pub fn run(arguments: &[String]) -> Result {
-    let options = parse(arguments)?;
+    if let [word, rest @ ..] = arguments
+        && word == "units"
+    {
+        return units::run(&crate::server(rest)?);
+    }
+    explore_all(&parse(arguments)?)
+}
+
+/// Runs `count` seeds, and the first one twice. From a multiple of four, every four have each kind of fault.
+pub fn stage(server: &Path, first: u64, count: u64) -> Result {
+    let (server, seeds) = (Some(server.to_owned()), first..first + count);
+    explore_all(&Options { server, seeds, checks_repetition: true, ..parse(&[])? })
+}
+
+fn explore_all(options: &Options) -> Result {
     let server = options.server.clone().map_or_else(|| builds::program("dolmen"), Ok)?;
     let scratch = Scratch::new("vm")?;
     let explorer = Explorer::new(&server, &scratch, options.is_verbose)?;
@@ -53,7 +81,7 @@ pub fn run(arguments: &[String]) -> Result {
         for _ in 0..options.jobs {
             scope.spawn(|| {
                 while let Some(seed) = next() {
-                    if !passes(&explorer, seed, &options) {
+                    if !passes(&explorer, seed, options) {
                         failed.lock().expect("no worker panics").push(seed);
                     }
                 }

@@ -42,7 +42,8 @@ impl Explorer {
     /// Returns all that the machine has printed, which includes every log and history with its times.
     pub fn play(&self, seed: u64) -> Result<String> {
         // An instruction takes 1, 2 or 4 ns, and the clock skips the time in which the processor is idle.
-        let clock = format!("shift={},sleep=off", seed % 3);
+        // Only while it records does qemu keep its own threads from racing; without that, a busy host changes some runs.
+        let clock = format!("shift={},sleep=off,rr=record,rrfile=/dev/null", seed % 3);
         let options = ["-icount", &clock, "-seed", &seed.to_string(), "-rtc", START];
         let (mut console, mut is_shown) = (String::new(), self.is_verbose);
         self.machine.boot(&format!("seed={seed}"), &options, &mut |line| {

@@ -282,6 +282,9 @@ func (m *Member) Terminate(patience time.Duration) error {
 // String is the member's name.
 func (m *Member) String() string { return m.name }
 
+// PeerURL is where the other members reach it.
+func (m *Member) PeerURL() string { return m.peer }
+
 // Process is the one that was started last.
 func (m *Member) Process() *os.Process {
 	m.mu.Lock()

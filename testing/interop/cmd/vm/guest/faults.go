@@ -1,10 +1,12 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
 
@@ -32,7 +34,6 @@ type fault struct {
 	inject func(w *world, m *cluster.Member, random *rand.Rand) (repair func())
 }
 
-// Their number shares no factor with episodesPerSeed, so each comes at every place of a run.
 var faults = []fault{
 	{name: "kill", scope: oneProcess, sparesOthers: true, inject: kill},
 	{name: "isolate", sparesOthers: true, inject: isolate},
@@ -52,6 +53,8 @@ var faults = []fault{
 	{name: "power-cut-all", scope: allProcesses, inject: cutAllPower},
 	{name: "move-leader", inject: moveLeader},
 	{name: "priorities", inject: shufflePriorities},
+	{name: "resets", inject: resetConnections},
+	{name: "failed-join", scope: membership, inject: failToJoin},
 }
 
 const dropAll = "loss 100%"
@@ -178,6 +181,25 @@ func delayPackets(w *world, m *cluster.Member, random *rand.Rand) func() {
 	own, others := w.sides(m)
 	delay := pick(random, 30, 200, 900)
 	return w.network.impairBoth(own, others, fmt.Sprintf("delay %dms %dms", delay, delay/2))
+}
+
+// resetConnections ends a member's connections to its peers again and again, as a firewall that loses its state does.
+// Its packets are delayed, so that requests are under way.
+func resetConnections(w *world, m *cluster.Member, random *rand.Rand) func() {
+	own, others := w.sides(m)
+	restore := w.network.impairBoth(own, others, "delay 15ms")
+	ctx, cancel := context.WithCancel(context.Background())
+	var resets sync.WaitGroup
+	resets.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(between(random, 50*time.Millisecond, 600*time.Millisecond)) {
+			w.network.reset(w.host(m))
+		}
+	})
+	return func() {
+		cancel()
+		resets.Wait()
+		restore()
+	}
 }
 
 func slowDisk(w *world, m *cluster.Member, random *rand.Rand) func() {

@@ -2,9 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"os"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"dolmen.invalid/interop/internal/cluster"
 )
@@ -84,6 +87,67 @@ func loseDisk(w *world, m *cluster.Member, random *rand.Rand) func() {
 		}
 		return w.join(ctx, m)
 	})
+}
+
+// noticeLimit is how long members may take to notice that a peer is gone.
+const noticeLimit = 8 * time.Second
+
+// failToJoin adds a learner after some false starts, and ends it once it has caught up. It must not be promoted then,
+// and is removed.
+func failToJoin(w *world, _ *cluster.Member, random *rand.Rand) func() {
+	spare, end := w.cluster.Spares[0], pick(random, kill, cutPower)
+	var revive func()
+	awaitEnd := inBackground(func(ctx context.Context) error {
+		w.addAndTakeBack(ctx, spare)
+		if err := w.cluster.Add(ctx, spare, true); err != nil {
+			return err
+		}
+		w.wipe(spare)
+		check(spare.Start())
+		time.Sleep(wrongStart)
+		if !spare.Exited() {
+			say("the learner %s ends", spare)
+			revive = end(w, spare, random)
+		}
+		return nil
+	})
+	return func() {
+		awaitEnd()
+		// By now the other fault has ended too.
+		time.Sleep(noticeLimit)
+		inBackground(func(ctx context.Context) error {
+			attempt, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			if w.cluster.Promote(attempt, spare) == nil {
+				violation("%s is promoted, although it has been down for %s", spare, noticeLimit)
+			}
+			if revive != nil {
+				revive()
+			}
+			defer spare.Kill()
+			return w.cluster.Remove(ctx, spare)
+		})()
+	}
+}
+
+// addAndTakeBack does so in quick succession. The other fault may refuse or delay any call, but never for this reason.
+func (w *world) addAndTakeBack(ctx context.Context, spare *cluster.Member) {
+	client := must(cluster.Dial(w.cluster.Members[0].Client))
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	for range 2 {
+		added, err := client.MemberAddAsLearner(ctx, []string{spare.PeerURL()})
+		if errors.Is(err, rpctypes.ErrMemberNotFound) {
+			violation("%s cannot be added again after its removal: %v", spare, err)
+		}
+		if err != nil {
+			return
+		}
+		if _, err := client.MemberRemove(ctx, added.Member.ID); err != nil {
+			return
+		}
+	}
 }
 
 func startInVain(m *cluster.Member) {

@@ -97,6 +97,11 @@ func (n network) impairBoth(some, others []int, options string) func() {
 	}
 }
 
+// reset closes all connections between a host and its peers.
+func (n network) reset(host int) {
+	execute("", slices.Concat(launcher(host), []string{"ss", "--kill", "--tcp", "--numeric", "not dst " + address(clientHost)})...)
+}
+
 func (n network) shape(from int, to []int, options string) {
 	var commands []string
 	for _, other := range to {

@@ -59,11 +59,18 @@ func drawPlan(seed uint64) plan {
 		LeaseSeed:      random.Uint64(),
 	}}
 	for number := range uint64(episodesPerSeed) {
-		// In turn, so that a few consecutive seeds have every kind.
-		first := faults[(seed*episodesPerSeed+number)%uint64(len(faults))]
+		first := firstFault(seed*episodesPerSeed + number)
 		drawn.episodes = append(drawn.episodes, drawEpisode(random, first, drawn.setting.Members))
 	}
 	return drawn
+}
+
+// firstFault deals the faults from shuffled decks, so that a few consecutive seeds have every kind. The episodes are
+// counted through all seeds.
+func firstFault(episode uint64) fault {
+	kinds := uint64(len(faults))
+	deck := rand.New(rand.NewPCG(episode/kinds, 1)).Perm(len(faults))
+	return faults[deck[episode%kinds]]
 }
 
 func drawEpisode(random *rand.Rand, first fault, members int) episode {
