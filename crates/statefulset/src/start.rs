@@ -2,7 +2,7 @@
 
 use dolmen_types::ClusterId;
 
-use crate::{Member, Nonce, Observation, Ordinal, Record, Report, Roster};
+use crate::{Member, Nonce, Observation, Ordinal, Record, Report, Roster, Status};
 
 /// The next step of a pod with an empty volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub enum Wait {
     Admission,
     /// These pods have data, but no leader of the record's cluster is among them.
     NoLeader(Vec<Ordinal>),
+    /// These pods, which are all the others, report a leader that is none of them. It may be an earlier pod of this name.
+    HiddenLeader(Vec<Ordinal>),
     /// These pods do not answer, and may have data.
     Silent(Vec<Ordinal>),
     /// The record's founders are about to start.
@@ -83,7 +85,8 @@ fn found(seen: &Observation) -> Start {
     let with_data = seen.reports.iter().filter(|(_, report)| !matches!(report, Report::Empty { .. }));
     let with_data: Vec<Ordinal> = with_data.map(|(ordinal, _)| *ordinal).collect();
     if !with_data.is_empty() {
-        return Start::Wait(Wait::NoLeader(with_data));
+        let wait = if has_hidden_leader(seen) { Wait::HiddenLeader } else { Wait::NoLeader };
+        return Start::Wait(wait(with_data));
     }
     let silent = seen.silent(0);
     if !silent.is_empty() {
@@ -96,10 +99,26 @@ fn found(seen: &Observation) -> Start {
     Start::Propose { founders, lost: seen.record.as_ref().map(|record| record.cluster) }
 }
 
+/// Whether all pods but one, which is the empty pod that asks, are followers in the record's cluster.
+fn has_hidden_leader(seen: &Observation) -> bool {
+    let follows = |status: &Status| status.is_ready && seen.other_cluster(status.cluster).is_none();
+    let followers = seen.running().filter(|(_, status)| follows(status)).count();
+    followers + 1 == seen.pods() as usize
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{CLUSTER, empty, id, leading, observed, record, roster, running};
+    use crate::testing::{CLUSTER, empty, id, leading, observed, record, roster, running, status};
+
+    #[test]
+    fn a_pod_suspects_its_predecessor_if_all_others_follow_a_leader() {
+        let with = |second| decide(2, id(9), &observed(3, [running(1), second, empty(9)]));
+        assert_eq!(with(running(2)), Start::Wait(Wait::HiddenLeader(vec![0, 1])));
+        let leaderless = Report::Running(Status { is_ready: false, ..status(2) });
+        assert_eq!(with(leaderless), Start::Wait(Wait::NoLeader(vec![0, 1])));
+        assert_eq!(with(empty(8)), Start::Wait(Wait::NoLeader(vec![0])));
+    }
 
     #[test]
     fn only_empty_pods_that_all_answer_found_a_cluster() {

@@ -51,6 +51,11 @@ impl ApiError {
         matches!(self, Self::Status { status: StatusCode::NOT_FOUND, .. })
     }
 
+    /// Whether the pod's token is refused, as it is once the pod or its service account has been deleted.
+    pub fn is_unauthorized(&self) -> bool {
+        matches!(self, Self::Status { status: StatusCode::UNAUTHORIZED, .. })
+    }
+
     /// Whether the service account, or its right to the object, does not exist. An API server that is starting returns
     /// the same error.
     pub fn is_denied(&self) -> bool {

@@ -83,6 +83,11 @@ pub fn api(set: &StatefulSet, error: &ApiError) -> Notice {
             format!("use the release that wrote the cluster record, or clear it: {}", patch(set, RECORD, "null"))
         }
         error if error.is_conflict() => NONE.to_owned(),
+        error if error.is_unauthorized() => {
+            "the pod's token is refused. If the pod was deleted by force or with its Node object, stop this server, or its \
+             node. If the service account was deleted, create it again, and delete the pods one at a time"
+                .to_owned()
+        }
         error if error.is_not_found() || error.is_denied() => format!(
             "create the ConfigMap {}, without data, if it is missing. The service account needs get and update on it, and get on \
              statefulsets/scale of {}",
@@ -94,7 +99,7 @@ pub fn api(set: &StatefulSet, error: &ApiError) -> Notice {
 }
 
 pub fn secret_api(set: &StatefulSet, name: &str, error: &ApiError) -> Notice {
-    if !error.is_not_found() && !error.is_denied() {
+    if error.is_unauthorized() || !(error.is_not_found() || error.is_denied()) {
         return api(set, error);
     }
     let remedy = format!(
@@ -164,6 +169,14 @@ pub fn wait(set: &StatefulSet, wait: &Wait, round: &Round) -> Notice {
             ),
             format!("the log of those pods says what to do: {}", logs(set, pods.first().copied().unwrap_or(0))),
         ),
+        Wait::HiddenLeader(pods) => (
+            format!("the other pods report a leader that is none of them: {}", names(set, pods)),
+            format!(
+                "an earlier pod of this name may still run and lead, if it was deleted by force or with its Node object: \
+                 stop it, or its node. Otherwise see {}",
+                logs(set, pods.first().copied().unwrap_or(0))
+            ),
+        ),
         Wait::Silent(pods) => silent(set, pods, round),
         Wait::Founding => {
             ("the initial members have not started yet".into(), "if this lasts, see the logs of the other pods".into())
@@ -213,7 +226,8 @@ pub fn unsettled(set: &StatefulSet, view: &View, round: &Round) -> Option<Notice
         let reason = format!("two pods run as {}: one with data, and one with an empty volume", set.pod(ordinal));
         return Some((
             reason,
-            "stop the one that should not exist; if it was deleted by force, it still runs on its node".into(),
+            "stop the one that should not exist; if it was deleted by force or with its Node object, it still runs on its node"
+                .into(),
         ));
     }
     let silent: Vec<Ordinal> = (0..round.seen.replicas).filter(|ordinal| round.errors.contains_key(ordinal)).collect();

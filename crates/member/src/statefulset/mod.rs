@@ -21,16 +21,17 @@ mod volume;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dolmen_env::Disk;
 use dolmen_host::start_failure::Reason;
 use dolmen_net::ClientTls;
 use dolmen_node::Handle;
-use dolmen_statefulset::{Member, Observation, Ordinal, Report, Roster, Status, View};
+use dolmen_statefulset::{MAX_PODS, Member, Observation, Ordinal, Report, Roster, Status, View};
 use dolmen_transport::ext::{self, JOINING, MemberReport};
 use dolmen_transport::{PeerClient, PeerUrl, StartupPort};
 use dolmen_types::error_chain;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use self::kubernetes::{Api, ApiError, RecordMap};
@@ -42,6 +43,8 @@ use crate::process::failure::Failure;
 
 /// Time limit for the answer of a pod, the lookup of its name included.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the connections to the pods are used before their names are looked up again.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(15);
 
 /// This process as a pod of its StatefulSet.
 pub struct Pod {
@@ -49,6 +52,8 @@ pub struct Pod {
     api: Api,
     /// This client sends no timeline id, so that members of all timelines answer.
     client: PeerClient,
+    /// When the connections of `client` were last dropped.
+    looked_up_at: Mutex<Instant>,
     volume: Volume,
     is_stopping: AtomicBool,
     is_exiting: AtomicBool,
@@ -80,7 +85,15 @@ impl Pod {
         let api = Api::new(&set).map_err(|text| Failure::new(Reason::KubernetesApi, text))?;
         let client = PeerClient::new(tls, DIAL_TIMEOUT, None);
         let volume = Volume::new(disk.clone(), &config.data_dir);
-        let pod = Arc::new(Self { set, api, client, volume, is_stopping: false.into(), is_exiting: false.into() });
+        let pod = Arc::new(Self {
+            set,
+            api,
+            client,
+            looked_up_at: Mutex::new(Instant::now()),
+            volume,
+            is_stopping: false.into(),
+            is_exiting: false.into(),
+        });
         tokio::spawn(peer_ca::run(pod.clone()));
         Ok(Some(pod))
     }
@@ -148,8 +161,20 @@ impl Pod {
         Ok(Round { seen: Observation { reports, ..seen }, map, errors })
     }
 
+    /// A pod that was deleted on a node without a kubelet keeps running, and keeps answering on its connections. Only a new
+    /// lookup of its name leads to its successor.
+    fn drop_old_connections(&self) {
+        let mut looked_up_at = self.looked_up_at.lock();
+        if looked_up_at.elapsed() >= LOOKUP_INTERVAL {
+            *looked_up_at = Instant::now();
+            let urls = (0..MAX_PODS).filter_map(|ordinal| PeerUrl::parse(&self.set.url(ordinal).to_string()).ok());
+            urls.for_each(|url| self.client.disconnect(&url));
+        }
+    }
+
     /// Asks the first `pods` at once.
     async fn ask(&self, pods: Ordinal) -> Answers {
+        self.drop_old_connections();
         let ask = |ordinal| {
             let (client, url) = (self.client.clone(), self.set.url(ordinal).to_string());
             async move { (ordinal, ask_one(&client, &url).await) }
