@@ -1,5 +1,6 @@
 //! `cargo xtask kube`: the Helm chart, the images and the guides for [`kubeadm`] on real Kubernetes clusters. These run
-//! in a [`lab`]; most of the chart's scenarios can also use the cluster that `KUBECONFIG` names.
+//! in a [`lab`]; most of the chart's scenarios can also use the cluster that `KUBECONFIG` names. Those of [`nodes`] drain,
+//! cut off and lose the nodes under the chart.
 //!
 //! Each [`release`] has a namespace of its own, at the restricted Pod Security level, and a [`writer`] in it. Scenarios that
 //! leave a default release healthy pass it on to the next.
@@ -33,6 +34,7 @@ mod lab;
 mod lifecycle;
 mod losses;
 mod namespace;
+mod nodes;
 mod release;
 mod security;
 mod writer;
@@ -43,6 +45,7 @@ use std::time::{Duration, Instant};
 use self::cluster::{Access, Cluster};
 use self::kubeadm::{ControlPlane, Server};
 use self::lab::{Lab, Product};
+use self::nodes::Nodes;
 use self::release::Release;
 use crate::draw::Draw;
 use crate::go::GoBinary;
@@ -79,6 +82,24 @@ const CHART: &[(&str, Scenario)] = &[
     ("guide-volumes", Scenario::InLab(guide::volumes)),
     ("guide-restore", Scenario::InLab(guide::restore)),
     ("guide-copy", Scenario::InLab(guide::copy)),
+];
+
+type NodesScenario = (&'static str, fn(&mut Nodes) -> Result);
+
+/// Each passes its cluster on to the next. The last one changes the release's values.
+const NODES: &[NodesScenario] = &[
+    ("node-drains", nodes::drains::in_turn),
+    ("node-drains-together", nodes::drains::together),
+    ("node-cut-off", nodes::outages::cut_off),
+    ("node-unnoticed", nodes::outages::unnoticed),
+    ("node-forced", nodes::outages::forced),
+    ("node-lost", nodes::losses::one),
+    ("node-returns", nodes::losses::returns),
+    ("node-reconnects", nodes::losses::reconnects),
+    ("node-follower-kubelet", nodes::losses::follower_without_kubelet),
+    ("node-leader-kubelet", nodes::losses::leader_without_kubelet),
+    ("node-majority", nodes::losses::two),
+    ("node-retired", nodes::drains::for_good),
 ];
 
 /// A name, the server that the test begins with, and the test.
@@ -143,7 +164,8 @@ impl<'a> Options<'a> {
         let in_lab = self.image.is_none();
         let chart = CHART.iter().filter(|(_, scenario)| in_lab || !matches!(scenario, Scenario::InLab(_)));
         let kubeadm = KUBEADM.iter().filter(|_| in_lab).map(|(name, ..)| ["kubeadm", name]);
-        let offered: Vec<_> = chart.map(|(name, _)| ["chart", name]).chain(kubeadm).collect();
+        let nodes = NODES.iter().filter(|_| in_lab).map(|(name, _)| ["nodes", name]);
+        let offered: Vec<_> = chart.map(|(name, _)| ["chart", name]).chain(nodes).chain(kubeadm).collect();
         if self.only.iter().any(|word| !offered.as_flattened().contains(word)) {
             let names: Vec<_> = offered.iter().map(|[_, name]| *name).collect();
             return Err(format!("--only takes some of {}", names.join(",")));
@@ -176,6 +198,7 @@ pub fn run(arguments: &[String]) -> Result {
             if CHART.iter().any(|(name, _)| selection.contains(name)) {
                 outcomes = run_chart(&Cluster::create(&product)?, &selection)?;
             }
+            outcomes.extend(run_nodes(&product, &selection));
             if KUBEADM.iter().any(|(name, ..)| selection.contains(name)) {
                 let etcd = options.etcd.map_or_else(|| GoBinary::Etcd36.build(), Ok)?;
                 outcomes.extend(run_kubeadm(&product, &etcd, options.nodes, &selection));
@@ -215,6 +238,19 @@ fn run_chart(cluster: &Cluster, selection: &[&str]) -> Result<Vec<Result>> {
         });
     }
     Ok(outcomes)
+}
+
+fn run_nodes(product: &Product, selection: &[&str]) -> Vec<Result> {
+    let (mut shared, mut outcomes) = (None, Vec::new());
+    for (name, test) in NODES.iter().filter(|(name, _)| selection.contains(name)) {
+        outcomes.push(run::stage(name, || {
+            let mut nodes = shared.take().map_or_else(|| Nodes::start(product), Ok)?;
+            nodes.test(*test)?;
+            shared = Some(nodes);
+            Ok(())
+        }));
+    }
+    outcomes
 }
 
 fn run_kubeadm(product: &Product, etcd: &Path, nodes: usize, selection: &[&str]) -> Vec<Result> {

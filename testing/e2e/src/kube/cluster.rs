@@ -54,19 +54,25 @@ impl Cluster {
         Ok(Self { access, repository: repository.into(), tag: tag.into(), shell, seaweed: seaweed.map(str::to_owned) })
     }
 
-    /// Creates a cluster of one node in a lab, as the guide says. So Kubernetes itself runs on Dolmen, too.
+    /// Creates a cluster of one node in a lab, with all images.
     pub fn create(product: &Product) -> Result<Self> {
-        let lab = Lab::new("chart")?;
-        lab.run("up m1")?;
-        lab.install("m1", product)?;
-        let node = kubeadm::prepare(&lab, "m1")?;
-        // "Add your settings".
-        node.run("sed -n '/^etcd:/,$p' deploy/kubeadm/kubeadm.yaml | cat /opt/lab/kubeadm.yaml - >merged.yaml")?;
-        node.run("mv merged.yaml deploy/kubeadm/kubeadm.yaml")?;
-        node.paste(&Section::read(GUIDE, "Create a cluster")?.blocks::<1>()?[0])?;
-        node.run("/opt/lab/cluster.sh addons")?;
-        node.run("ctr -n k8s.io images import dolmen-*-image-shell.tar")?;
-        node.run(IMPORT_SEAWEED)?;
+        let lab = create_lab("chart", product)?;
+        lab.terminal("m1").run(IMPORT_SEAWEED)?;
         Self::new(Access::Lab(Rc::new(lab)), &product.image()?, None, Some(SEAWEED))
     }
+}
+
+/// Creates a cluster on `m1` as the guide says. So Kubernetes itself runs on Dolmen, too.
+pub fn create_lab(name: &str, product: &Product) -> Result<Lab> {
+    let lab = Lab::new(name)?;
+    lab.run("up m1")?;
+    lab.install("m1", product)?;
+    let node = kubeadm::prepare(&lab, "m1")?;
+    // "Add your settings".
+    node.run("sed -n '/^etcd:/,$p' deploy/kubeadm/kubeadm.yaml | cat /opt/lab/kubeadm.yaml - >merged.yaml")?;
+    node.run("mv merged.yaml deploy/kubeadm/kubeadm.yaml")?;
+    node.paste(&Section::read(GUIDE, "Create a cluster")?.blocks::<1>()?[0])?;
+    node.run("/opt/lab/cluster.sh addons")?;
+    node.run("ctr -n k8s.io images import dolmen-*-image-shell.tar")?;
+    Ok(lab)
 }

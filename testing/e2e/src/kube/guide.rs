@@ -74,17 +74,17 @@ impl<'a> Reader<'a> {
         self.release.delete_volumes(ordinals)?;
         self.release.kill(ordinals)
     }
+}
 
-    /// Finds a member's id in the logs, as the page says, and runs `patch` with it.
-    fn rescue(&mut self, patch: &Block) -> Result {
-        let [logs] = Section::read(PAGE, "Recover on Kubernetes")?.blocks::<1>()?[0].steps()?;
-        let id = poll(|| {
-            let remedies = self.shell.run(&logs.command)?.replace(r#"\""#, " ");
-            word_after(&remedies, "rescue : ").map(str::to_owned)
-        })?;
-        self.shell.substitute("MEMBER_ID", &id);
-        self.shell.paste(patch).map(drop)
-    }
+/// Finds a member's id in the logs, as the page says, and runs `patch` with it.
+pub fn rescue(shell: &mut Terminal, patch: &Block) -> Result {
+    let [logs] = Section::read(PAGE, "Recover on Kubernetes")?.blocks::<1>()?[0].steps()?;
+    let id = poll(|| {
+        let remedies = shell.run(&logs.command)?.replace(r#"\""#, " ");
+        word_after(&remedies, "rescue : ").map(str::to_owned)
+    })?;
+    shell.substitute("MEMBER_ID", &id);
+    shell.paste(patch).map(drop)
 }
 
 /// The installation and a drain, and then the loss of all volumes, of one and of two, without backups.
@@ -108,7 +108,7 @@ pub fn volumes(cluster: &Cluster, lab: &Lab) -> Result {
         // After a linearizable read, the survivor has all writes.
         reader.release.etcdctl(2, "get key/000")?;
         reader.lose(&[0, 1])?;
-        reader.rescue(&Section::read(PAGE, "Most volumes are lost")?.blocks::<1>()?[0])
+        rescue(&mut reader.shell, &Section::read(PAGE, "Most volumes are lost")?.blocks::<1>()?[0])
     })
 }
 
@@ -162,7 +162,7 @@ pub fn restore(cluster: &Cluster, lab: &Lab) -> Result {
 /// A copy of the namespace becomes a cluster of its own, and the original does not change.
 pub fn copy(cluster: &Cluster, lab: &Lab) -> Result {
     let section = Section::read(PAGE, "The namespace is a copy")?;
-    let [records, rules, repository, rescue, ca] = section.blocks()?;
+    let [records, rules, repository, patch, ca] = section.blocks()?;
     let mut original = Reader::new(cluster, lab)?;
     for kind in ["PrometheusRule", "ServiceMonitor"] {
         original.release.namespace.apply(&monitoring_type(kind))?;
@@ -179,7 +179,7 @@ pub fn copy(cluster: &Cluster, lab: &Lab) -> Result {
         copy.shell.substitute("-n copy", &format!("-n {}", copy.release.namespace.name));
         original.shell.run("export KUBE_EDITOR='sed -i s,=/backups/db-dolmen,=/backups/copy,'")?;
         [records, rules, repository].iter().try_for_each(|block| original.shell.paste(block).map(drop))?;
-        copy.rescue(rescue)?;
+        rescue(&mut copy.shell, patch)?;
         original.shell.paste(ca).map(drop)
     })?;
     original.check_keys()?;

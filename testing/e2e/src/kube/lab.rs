@@ -8,6 +8,7 @@ use crate::pages::Terminal;
 use crate::run::{self, Result};
 
 /// What is tested.
+#[derive(Clone)]
 pub struct Product {
     pub server: PathBuf,
     /// The folder with the server's images.

@@ -12,6 +12,8 @@ use crate::run::{self, Result, Scratch};
 pub struct Namespace {
     pub name: String,
     pub scratch: Scratch,
+    /// Where [`Namespace::start_pod`] puts its pods; `None` leaves that to the scheduler.
+    pub node: Option<&'static str>,
     access: Access,
 }
 
@@ -21,7 +23,7 @@ impl Namespace {
         let name = format!("dolmen-test-{}-{}", std::process::id(), jiff::Timestamp::now().as_second() % 100_000);
         let scratch = Scratch::new(&name)?;
         run::text(access.command("kubectl").args(["create", "namespace", &name]))?;
-        let namespace = Self { name, scratch, access: access.clone() };
+        let namespace = Self { name, scratch, node: None, access: access.clone() };
         namespace
             .kubectl(&format!("label namespace {} pod-security.kubernetes.io/enforce=restricted", namespace.name))?;
         poll(|| namespace.kubectl("get serviceaccount default"))?;
@@ -73,7 +75,7 @@ impl Namespace {
         self.apply(&json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
             "spec": {
-                "containers": [container], "volumes": volumes,
+                "containers": [container], "volumes": volumes, "nodeName": self.node,
                 "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "enableServiceLinks": false,
                 "securityContext": {"runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": {"type": "RuntimeDefault"}},
             },
