@@ -21,6 +21,8 @@ use crate::run::{self, Result};
 use crate::wait;
 
 const PATIENCE: Duration = Duration::from_secs(60);
+/// etcd waits for an election at each start, even alone.
+const FLAGS: &[&str] = &["--heartbeat-interval=10", "--election-timeout=100"];
 
 /// What the operator keeps in a directory of the member.
 const FILES_INSIDE: [&str; 2] = ["notes.txt", "saved/snapshot.db"];
@@ -52,7 +54,7 @@ impl<'a> Site<'a> {
             Others::Lost => (2, 0),
             Others::Leader => (1, 1),
         };
-        let mut cluster = world.prepare_with_spares(count, spares, "cluster", &[])?;
+        let mut cluster = world.prepare_with_spares(count, spares, "cluster", FLAGS)?;
         if operation.begins_on_etcd {
             cluster.set_program(&world.go_etcd());
         }
