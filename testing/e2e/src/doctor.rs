@@ -28,6 +28,7 @@ use crate::go::GoBinary;
 use crate::hostile::World;
 use crate::member::Cluster;
 use crate::run::{self, Arguments, Result};
+use crate::settings::PASSWORD;
 use crate::wait;
 
 type Group = fn(&Suite) -> Result;
@@ -38,8 +39,10 @@ const GROUPS: &[(&str, Group)] = &[
     ("outages", cluster::outages),
     ("histories", cluster::histories),
     ("starts", conditions::starts),
+    ("restarts", conditions::restarts),
     ("restores", cluster::restores),
     ("requests", requests::run),
+    ("tenants", requests::tenants),
     ("local", local::run),
     ("peer-tls", conditions::peer_tls),
     ("tls", access::tls),
@@ -166,10 +169,20 @@ impl<'w> Suite<'w> {
         self.etcd.clone().map_or_else(|| GoBinary::Etcd37.build(), Ok)
     }
 
+    /// The name of a folder that no cluster has yet.
+    fn new_name(&self) -> String {
+        self.clusters.set(self.clusters.get() + 1);
+        format!("cluster-{}", self.clusters.get())
+    }
+
     /// Dolmen members in a new folder, not started yet.
     fn prepare(&self, members: usize, flags: &[&str]) -> Result<Cluster> {
-        self.clusters.set(self.clusters.get() + 1);
-        self.world.prepare(members, &format!("cluster-{}", self.clusters.get()), flags)
+        self.world.prepare(members, &self.new_name(), flags)
+    }
+
+    /// Like [`Suite::prepare`], for members without data.
+    fn prepare_empty(&self, members: usize, flags: &[&str]) -> Result<Cluster> {
+        self.world.prepare_with_spares(0, members, &self.new_name(), flags)
     }
 
     fn start(&self, members: usize, flags: &[&str]) -> Result<Cluster> {
@@ -179,8 +192,12 @@ impl<'w> Suite<'w> {
     }
 
     fn ctl(&self, endpoints: &str) -> Ctl {
+        self.ctl_with(endpoints, self.world.connection())
+    }
+
+    fn ctl_with(&self, endpoints: &str, connection: Vec<String>) -> Ctl {
         let words = [self.world.etcdctl.display().to_string(), format!("--endpoints={endpoints}")];
-        Ctl(words.into_iter().chain(self.world.connection()).collect())
+        Ctl(words.into_iter().chain(connection).collect())
     }
 
     /// Calls the JSON gateway, which is quicker than starting a program.
@@ -252,7 +269,7 @@ impl<'w> Suite<'w> {
     fn bash(&self, command: &str) -> Result<String> {
         let mut bash = Command::new("bash");
         if command.contains("--user=") {
-            bash.env("ETCDCTL_PASSWORD", access::PASSWORD);
+            bash.env("ETCDCTL_PASSWORD", PASSWORD);
         }
         run::text(bash.args(["-c", command]).current_dir(self.dir()))
     }

@@ -168,6 +168,13 @@ impl World {
         command.arg(format!("--endpoints={endpoints}")).args(self.connection()).args(arguments);
         Ok(run::text(&mut command)?.trim_end().to_owned())
     }
+
+    /// The current revision, which depends on the past of the setting.
+    pub fn revision(&self, endpoints: &str) -> Result<String> {
+        let header = self.ctl(endpoints, &["get", "none", "--write-out=fields"])?;
+        let revision = header.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
+        revision.map(str::to_owned).ok_or_else(|| format!("no revision in {header}"))
+    }
 }
 
 /// Runs `cargo xtask hostile` with the given arguments.

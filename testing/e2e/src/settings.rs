@@ -2,6 +2,7 @@
 //!
 //! [`scenarios`] lists them, each with the values that it cannot take. They get their clusters from [`setup`].
 
+mod http;
 mod options;
 mod past;
 mod scenarios;
@@ -9,10 +10,10 @@ mod setup;
 
 use dolmen_harness::setting::{Setting, Value};
 
-pub use self::options::{Limits, Options};
+pub use self::options::{Limit, Limits, ONLY_ETCD, Options, SECURED};
 pub use self::past::PAST_KEYS;
 use self::scenarios::SCENARIOS;
-pub use self::setup::Setup;
+pub use self::setup::{PASSWORD, Setup};
 use crate::run::{Arguments, Result};
 
 /// Runs `cargo xtask settings` with the given arguments.

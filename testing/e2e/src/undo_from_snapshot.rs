@@ -10,14 +10,19 @@ use std::process::{Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dolmen_harness::setting::Setting;
 use serde_json::{Value, json};
 
 use crate::go::GoBinary;
 use crate::hostile::World;
 use crate::import;
-use crate::member::{self, Cluster};
-use crate::run::{self, Result, Scratch};
+use crate::member::Cluster;
+use crate::run::{self, Result};
 use crate::settings::PAST_KEYS;
+
+/// They share a cluster of three members, and later ones use what earlier ones have left.
+const IN_ORDER: [fn(&mut Etcd) -> Result; 7] =
+    [plain_keys, interrupted, objects, releases, encrypted_release, formats, files];
 
 /// Runs all scenarios on each release, or if `quick` on the newest.
 pub fn run(server: &Path, quick: bool) -> Result {
@@ -27,30 +32,34 @@ pub fn run(server: &Path, quick: bool) -> Result {
         programs.extend(import::etcd34().inspect_err(|why| run::skip("undo on etcd 3.4", why)));
     }
     for program in programs {
-        let scratch = Scratch::new("undo-from-snapshot")?;
-        run::place(server, &scratch.dir.join("dolmen"))?;
-        run::place(&program, &scratch.dir.join("etcd"))?;
+        let world = World::in_setting(server, "undo-from-snapshot", Setting::default(), &program, None)?;
         let record = |outcome: Result| {
             run::count(outcome.is_ok().into(), outcome.is_err().into());
             outcome.map_err(|why| format!("{}: {why}", program.display()))
         };
         let scenarios = revisions::SCENARIOS.iter().chain(&losses::SCENARIOS).chain(&window::SCENARIOS);
         for (number, scenario) in scenarios.enumerate() {
-            record(scenario(&Etcd::start(&scratch.dir, &format!("revisions-{number}"), 1)?))?;
+            record(scenario(&Etcd::start(&world, &format!("revisions-{number}"), 1)?))?;
         }
-        let mut etcd = Etcd::start(&scratch.dir, "own", 3)?;
-        for scenario in [plain_keys, interrupted, objects, releases, encrypted_release, formats, files] {
+        let mut etcd = Etcd::start(&world, "own", 3)?;
+        for scenario in IN_ORDER {
             record(scenario(&mut etcd))?;
         }
     }
     Ok(())
 }
 
-/// Runs the scenarios that need only one cluster on three members of etcd, in a setting.
+/// Runs the scenarios that share a cluster on etcd, in a setting.
 pub fn on_etcd(world: &World) -> Result<String> {
-    let mut cluster = world.prepare(3, "own", &[])?;
-    cluster.set_program(&world.go_etcd());
-    Etcd::of_world(world, cluster)?.run_all(&[plain_keys, interrupted, objects, releases, encrypted_release, formats])
+    Etcd::start(world, "own", 3)?.run_all(&IN_ORDER)
+}
+
+/// Runs the scenarios of [`revisions`] on etcd, in a setting.
+pub fn from_revisions(world: &World) -> Result<String> {
+    for (number, scenario) in revisions::SCENARIOS.iter().enumerate() {
+        scenario(&Etcd::start(world, &format!("revisions-{number}"), 1)?)?;
+    }
+    Ok(format!("{} scenarios", revisions::SCENARIOS.len()))
 }
 
 /// Runs the scenarios that hold with a history too, and one that needs it, on three members of Dolmen, in a setting.
@@ -63,22 +72,29 @@ pub fn on_dolmen(world: &World) -> Result<String> {
 }
 
 struct Etcd<'a> {
-    dir: &'a Path,
+    world: &'a World,
     cluster: Cluster,
-    /// The flags for TLS.
-    connection: Vec<String>,
+    /// How many revisions the past of the setting has made.
+    past_revisions: i64,
 }
 
 impl<'a> Etcd<'a> {
-    fn start(dir: &'a Path, name: &str, members: usize) -> Result<Self> {
-        let token = format!("--initial-cluster-token={name}");
-        let cluster = Cluster::start(&dir.join("etcd"), members, &dir.join(name), &[&token])?;
-        Ok(Self { dir, cluster, connection: Vec::new() })
+    fn start(world: &'a World, name: &str, members: usize) -> Result<Self> {
+        let mut cluster = world.prepare(members, name, &[&format!("--initial-cluster-token={name}")])?;
+        cluster.set_program(&world.go_etcd());
+        Self::of_world(world, cluster)
     }
 
     fn of_world(world: &'a World, mut cluster: Cluster) -> Result<Self> {
         cluster.restart()?;
-        Ok(Self { dir: &world.scratch.dir, cluster, connection: world.connection() })
+        let mut etcd = Self { world, cluster, past_revisions: 0 };
+        etcd.past_revisions = etcd.revision()?.parse::<i64>().map_err(|error| error.to_string())? - 1;
+        Ok(etcd)
+    }
+
+    /// The revision that would be `number` in a cluster without a past.
+    fn rev(&self, number: i64) -> i64 {
+        self.past_revisions + number
     }
 
     fn run_all(&mut self, scenarios: &[fn(&mut Etcd) -> Result]) -> Result<String> {
@@ -87,9 +103,9 @@ impl<'a> Etcd<'a> {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(self.dir.join("dolmen"));
-        command.current_dir(self.dir).args(["ctl", "--endpoints", self.cluster.client(0)]);
-        command.args(&self.connection).args(line.split(' '));
+        let mut command = Command::new(self.world.dolmen());
+        command.current_dir(&self.world.scratch.dir).args(["ctl", "--endpoints", self.cluster.client(0)]);
+        command.args(self.world.connection()).args(line.split(' '));
         command
     }
 
@@ -110,11 +126,12 @@ impl<'a> Etcd<'a> {
             self.cluster.client(0),
             json!({"key": STANDARD.encode(key), "value": STANDARD.encode(vec![0; value_bytes])}).to_string(),
         );
-        let write = || (0..revisions.div_ceil(WRITERS)).all(|_| member::post(address, "/v3/kv/put", &put).is_some());
-        let is_done = std::thread::scope(|threads| {
-            [write; WRITERS].map(|write| threads.spawn(write)).into_iter().all(|it| it.join().unwrap_or(false))
-        });
-        if is_done { Ok(()) } else { Err("etcd does not answer".into()) }
+        let put = || self.world.call_with_text(address, "kv/put", &put).map(drop);
+        let write = || (0..revisions.div_ceil(WRITERS)).try_for_each(|_| put());
+        std::thread::scope(|threads| {
+            let writers = [write; WRITERS].map(|write| threads.spawn(write));
+            writers.into_iter().try_for_each(|writer| writer.join().expect("no panic"))
+        })
     }
 
     /// Runs a command, which must exit with `code`, and print each of `texts` but none that begins with `!`.
@@ -322,7 +339,7 @@ fn formats(etcd: &mut Etcd) -> Result {
 
 /// The database of a member that is down serves as a snapshot, and the snapshot of another cluster is noticed.
 fn files(etcd: &mut Etcd) -> Result {
-    let other = Etcd::start(etcd.dir, "other", 1)?;
+    let other = Etcd::start(etcd.world, "other", 1)?;
     other.expect("undo --from plain.db --prefix /app/", 0, &["another cluster: none of its members"])?;
     other.all(&[r#"put /registry/namespaces/kube-system {"metadata":{"uid":"other"}}"#])?;
     other.expect("undo --from objects.db", 0, &["another cluster: its namespace kube-system"])?;

@@ -12,8 +12,10 @@ use crate::draw::rank;
 pub enum Value {
     /// Neither TLS nor users.
     Plain,
-    /// Mutual TLS for clients and peers, and users.
+    /// Mutual TLS for clients and peers, and users. The tools have the certificate of the user root.
     Tls,
+    /// The same, but the tools have the members' certificate, and log in with a password.
+    Password,
     /// The members run as the same user as the test and the tools: root, if the test does.
     Root,
     /// The members run as a user of their own, who can write only to their directories.
@@ -42,7 +44,7 @@ pub enum Value {
 
 /// The first value of each is the default.
 const DIMENSIONS: [&[Value]; 5] = [
-    &[Value::Plain, Value::Tls],
+    &[Value::Plain, Value::Tls, Value::Password],
     &[Value::Root, Value::User],
     &[Value::Inside, Value::Flag, Value::Mount, Value::Link],
     &[Value::Founded, Value::Migrated, Value::Restored, Value::Upgraded],
@@ -97,6 +99,11 @@ impl Setting {
     #[must_use]
     pub fn with(self, value: Value) -> Self {
         Self(std::array::from_fn(|at| if DIMENSIONS[at].contains(&value) { value } else { self.0[at] }))
+    }
+
+    /// Whether it has mutual TLS and users.
+    pub fn is_secured(self) -> bool {
+        !self.has(Value::Plain)
     }
 
     /// Whether it changes the user, or mounts a volume.
@@ -155,7 +162,7 @@ mod tests {
     #[test]
     fn every_setting_is_parsed_from_its_text() {
         let all = shuffled(0, "", &[]);
-        assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 2 * 2 * 4 * 4 * 2);
+        assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 3 * 2 * 4 * 4 * 2);
         for setting in all {
             assert_eq!(setting.to_string().parse(), Ok(setting));
         }

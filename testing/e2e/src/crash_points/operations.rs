@@ -8,7 +8,7 @@ use dolmen_harness::setting::Value;
 use super::site::Site;
 use crate::member;
 use crate::run::{self, Result};
-use crate::settings::Limits;
+use crate::settings::{Limit, Limits, ONLY_ETCD, SECURED};
 use crate::wait;
 
 pub struct Operation {
@@ -55,8 +55,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A restore and a rescue continue above this revision.
 const JUMP: i64 = 1_000_000_000;
 
-const STARTS_INSIDE: &str = "such a member begins with its log inside, which the operator moves afterwards";
-const NO_MOUNT_OR_LINK: Limits = Limits(&[(Value::Mount, STARTS_INSIDE), (Value::Link, STARTS_INSIDE)]);
+const STARTS_INSIDE: Limit =
+    (&[Value::Mount, Value::Link], "such a member begins with its log inside, which the operator moves afterwards");
 
 const RETRY: Recovery = Recovery { name: "a retry", run: |site| site.retry(&site.world.server).map(drop) };
 const RETRY_WITH_JUMP: Recovery = Recovery { name: "a retry", run: retry_with_jump };
@@ -64,7 +64,7 @@ const RETRY_WITH_JUMP: Recovery = Recovery { name: "a retry", run: retry_with_ju
 const IMPORT: Operation = Operation {
     name: "import",
     quick: true,
-    cannot: Limits::ONLY_ETCD,
+    cannot: Limits(&[ONLY_ETCD]),
     others: Others::None,
     begins_on_etcd: true,
     needs_empty_dirs: false,
@@ -99,7 +99,7 @@ const EXPORT: Operation = Operation {
 
 const RESTORE_SNAPSHOT: Operation = Operation {
     name: "restore-snapshot",
-    cannot: NO_MOUNT_OR_LINK,
+    cannot: Limits(&[STARTS_INSIDE]),
     needs_empty_dirs: true,
     prepare: save_snapshot,
     victim: Victim::Tool(|site| words(&["restore", &snapshot(site)], site.cluster.restore_flags(site.member))),
@@ -151,11 +151,7 @@ const RESCUED_START: Operation = Operation {
 
 const JOIN: Operation = Operation {
     name: "join",
-    cannot: Limits(&[
-        (Value::Tls, "nobody can log in at a learner"),
-        (Value::Mount, STARTS_INSIDE),
-        (Value::Link, STARTS_INSIDE),
-    ]),
+    cannot: Limits(&[(SECURED, "nobody can log in at a learner"), STARTS_INSIDE]),
     others: Others::Leader,
     prepare: add_learner,
     victim: Victim::Start,

@@ -11,9 +11,8 @@ use super::cluster::NO_BACKUPS;
 use super::{Ctl, PATIENCE, Suite, ensure};
 use crate::member::{self, Cluster, free_ports};
 use crate::run::{self, Result};
+use crate::settings::PASSWORD;
 
-/// Of all users.
-pub const PASSWORD: &str = "a-password-to-keep";
 const VALUE: &str = "a-value-to-keep";
 
 /// A certificate for `localhost` that expires in so many days.

@@ -191,17 +191,25 @@ pub fn histories(suite: &Suite) -> Result {
 /// Each member is restored without its flags, which gives all the same ids.
 pub fn restores(suite: &Suite) -> Result {
     let snapshot = suite.dir().join("snapshot.db").display().to_string();
-    suite.ctl(suite.start(1, &[])?.client(0)).run(&["snapshot", "save", &snapshot])?;
-    for program in [suite.world.server.clone(), suite.etcd()?] {
-        let mut cluster = suite.prepare(2, &[])?;
+    // etcd 3.6 does not start from a snapshot of 3.7, which is what Dolmen writes.
+    let sources = [(suite.world.server.clone(), suite.prepare(1, &[])?), (suite.etcd()?, suite.prepare_empty(1, &[])?)];
+    for (program, mut source) in sources {
+        source.set_program(&program);
+        source.restart()?;
+        suite.ctl(source.client(0)).run(&["snapshot", "save", &snapshot])?;
+        drop(source);
+
+        let mut cluster = suite.prepare_empty(2, &[])?;
         cluster.set_program(&program);
         for member in 0..2 {
             let mut restore = std::process::Command::new(&suite.dolmen);
-            run::text(restore.args(["utl", "snapshot", "restore", &snapshot, "--data-dir"]).arg(cluster.data(member)))?;
+            restore.args(["utl", "snapshot", "restore", &snapshot, "--data-dir"]).arg(cluster.data(member));
+            run::text(restore.args(cluster.log_flags(member)))?;
         }
         cluster.restart()?;
         suite.fault("separate restores", &suite.ctl(&cluster.endpoints()), "fail members.split_brain", "one member id");
-        let one = format!("{},{}", cluster.client(0), cluster.client(0).replace("127.0.0.1", "localhost"));
+        let (_, port) = cluster.client(0).rsplit_once(':').unwrap_or_default();
+        let one = format!("127.0.0.1:{port},localhost:{port}");
         suite.fault("one of them under two names", &suite.ctl(&one), "fail members.flags", "a cluster of its own");
     }
     Ok(())

@@ -3,11 +3,12 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::access::{Authority, PASSWORD, certificate, enable_users};
+use super::access::{Authority, certificate, enable_users};
 use super::cluster::NO_BACKUPS;
 use super::{PATIENCE, Suite, base64, ensure};
 use crate::member::{self, Cluster, free_ports};
 use crate::run::{self, Result};
+use crate::settings::PASSWORD;
 use crate::wait;
 
 pub const PAGE: &str = "/dolmen/v1/conditions";
@@ -26,19 +27,24 @@ fn request(address: &str, path: &str, login: &str) -> Result<impl FnOnce() -> St
     })
 }
 
-pub fn starts(suite: &Suite) -> Result {
-    let ports = free_ports(9)?;
-    let mut cluster =
-        Cluster::prepare(&suite.world.server, &ports, &suite.dir().join("three"), &["--bcrypt-cost=4"], None)?;
-    let address = cluster.client(0).to_owned();
-    let (anonymous, login) = (suite.ctl(&address), format!("--user=root:{PASSWORD}"));
+fn first_start(suite: &Suite) -> Result {
+    let mut cluster = suite.prepare_empty(3, &[])?;
     cluster.spawn_one(0)?;
-    suite.fault("a first start without the others", &anonymous, "fail reach.starting", "waiting for the other");
-    let early = request(&address, "/version", "")?;
+    let ctl = suite.ctl(cluster.client(0));
+    suite.fault("a first start without the others", &ctl, "fail reach.starting", "waiting for the other");
+    let early = request(cluster.client(0), "/version", "")?;
     cluster.restart()?;
     let response = early();
     suite.check("a client that came early is served", ensure(response.contains("etcdserver"), response));
+    Ok(())
+}
 
+pub fn starts(suite: &Suite) -> Result {
+    first_start(suite)?;
+
+    let mut cluster = suite.start(3, &["--bcrypt-cost=4"])?;
+    let address = cluster.client(0).to_owned();
+    let (anonymous, login) = (suite.ctl(&address), format!("--user=root:{PASSWORD}"));
     enable_users(&anonymous)?;
     let root = anonymous.with(&[&login]);
     (0..3).try_for_each(|_| ensure(anonymous.run(&["--user=ann:old", "get", "a"]).is_err(), "logged in"))?;
@@ -67,14 +73,16 @@ pub fn starts(suite: &Suite) -> Result {
 
     cluster.restart()?;
     cluster.kill_one(0);
-    run::remove(cluster.data(0))?;
-    cluster.set_flag(0, "--initial-cluster", &format!("m0=http://127.0.0.1:{}", ports[1]));
+    cluster.wipe(0)?;
+    cluster.set_flag(0, "--initial-cluster", &cluster.initial_cluster([0]));
     cluster.restart()?;
     suite.fault("a wiped first member, asked itself", &anonymous, "fail members.cluster_id", "its own cluster");
     let other = suite.ctl(cluster.client(1)).with(&[&login]);
     suite.fault("a wiped first member, seen by another", &other, "fail members.cluster_id", "address of m0");
-    drop(cluster);
+    Ok(())
+}
 
+pub fn restarts(suite: &Suite) -> Result {
     let mut member = suite.start(1, &["--max-request-bytes=1000"])?;
     let ctl = suite.ctl(member.client(0));
     (0..3).try_for_each(|_| ensure(suite.put(member.client(0), "large", 3000).is_err(), "it was accepted"))?;

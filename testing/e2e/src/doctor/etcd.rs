@@ -1,9 +1,12 @@
 //! Doctor on etcd, and `--migration`.
 
+use dolmen_harness::setting::Value;
+
 use super::cluster::NO_BACKUPS;
 use super::{Suite, ensure, text};
 use crate::member::Cluster;
 use crate::run::{self, Result};
+use crate::settings::PAST_KEYS;
 
 fn start(suite: &Suite, members: usize, flags: &[&str]) -> Result<Cluster> {
     let mut cluster = suite.prepare(members, flags)?;
@@ -16,6 +19,8 @@ pub fn faults(suite: &Suite) -> Result {
     let member = start(suite, 1, &["--quota-backend-bytes=2000000", "--unsafe-no-fsync"])?;
     let (address, ctl) = (member.client(0), suite.ctl(member.client(0)));
     suite.fault("--unsafe-no-fsync on etcd", &ctl, "warn exposure.no_fsync", "loses acknowledged writes");
+    // etcd does not tell the size of old revisions, so doctor compares their number with that of the keys.
+    ctl.run(&["del", "--prefix", PAST_KEYS])?;
     suite.fill_quota(address, |_| "one".to_owned())?;
     suite.fault_with_command("etcd is full of old revisions", &ctl, "fail space.compaction", "old revisions");
     suite.fault_with_command("etcd was compacted, but not defragmented", &ctl, "fail space.quota", "reached");
@@ -46,7 +51,14 @@ pub fn faults(suite: &Suite) -> Result {
         .finds("no migration without all members", &first.with(&["--migration"]), "fail migration.members: m2")
         .and("it has no steps", |report| ensure(report.0["steps"].is_null(), &report.0["steps"]));
     cluster.kill_one(1);
-    let lost = suite.fault("etcd has no quorum", &first, "fail members.down", "is down");
+    if suite.world.setup.setting.has(Value::Password) {
+        // etcd lists its members only after a login.
+        suite
+            .fault("etcd has no quorum to log in with", &first, "fail consensus.leader", "has a leader")
+            .and_finds("the login is not blamed", &["unknown reach.login"]);
+    }
+    let certified = suite.ctl_with(cluster.client(0), suite.world.connection_without_login());
+    let lost = suite.fault("etcd has no quorum", &certified, "fail members.down", "is down");
     if let Some(quorum) = lost.and("the lost quorum is reported", |report| report.find("fail members.quorum").cloned())
     {
         suite.check("etcd is not told to use Dolmen's rescue", ensure(text(&quorum, "command").is_empty(), quorum));
@@ -63,7 +75,7 @@ pub fn migration(suite: &Suite) -> Result {
     suite.put(cluster.client(0), "a", 3)?;
     let plain = suite.ctl(&cluster.endpoints());
     // Members remember a hash for this revision until they restart.
-    plain.run(&["compaction", "2", "--physical"])?;
+    plain.run(&["compaction", &suite.world.revision(cluster.client(0))?, "--physical"])?;
     let ctl = plain.with(&["--migration"]);
     let with_file = |content: &str| {
         let file = suite.dir().join("member.yaml");

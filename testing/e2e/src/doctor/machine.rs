@@ -33,7 +33,7 @@ fn start_under(suite: &Suite, wrapper: &str) -> Result<Option<Cluster>> {
     }
     let script = suite.dir().join("wrapper");
     run::write(&script, &format!("#!/bin/sh\nexec {wrapper} \"$(dirname \"$0\")/bin/etcd\" \"$@\"\n"))?;
-    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).map_err(|error| error.to_string())?;
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
     let mut member = suite.prepare(1, &[])?;
     member.set_program(&script);
     member.restart()?;
@@ -42,7 +42,7 @@ fn start_under(suite: &Suite, wrapper: &str) -> Result<Option<Cluster>> {
 
 pub fn run(suite: &Suite) -> Result {
     if let Some(member) = start_under(suite, "prlimit --nofile=600:600")? {
-        let metrics = crate::member::get(member.client(0), "/metrics").unwrap_or_default();
+        let metrics = suite.world.get(member.client(0), "/metrics").unwrap_or_default();
         let limit = metrics.lines().find_map(|line| line.strip_prefix("dolmen_connections_limit{Port=\"client\"} "));
         let limit: usize = limit.and_then(|limit| limit.parse().ok()).ok_or("no limit of connections")?;
         let _idle = connections(member.client(0), limit * 85 / 100)?;
@@ -60,14 +60,14 @@ pub fn run(suite: &Suite) -> Result {
         run::skip("a slow disk", "strace is missing, or may not trace");
     }
 
-    let mut member = suite.prepare(1, &[])?;
-    let Some(disk) = Small::mount(member.data(0))? else {
+    let name = suite.new_name();
+    let Some(disk) = Small::mount(&suite.world.data_dir(&name, 0))? else {
         for fault in ["data in memory", "a full disk"] {
             run::skip(fault, "mounting a file system needs root");
         }
         return Ok(());
     };
-    member.restart()?;
+    let member = suite.world.start(1, &name, &[])?;
     let ctl = suite.ctl(member.client(0));
     suite.fault("data in memory", &ctl, "warn machine.file_system", "tmpfs");
     disk.fill()?;

@@ -1,8 +1,5 @@
 //! Faults that need only one member: flags, space, clients and Kubernetes' objects.
 
-use std::io::Write;
-use std::net::TcpStream;
-
 use serde_json::json;
 
 use super::{PATIENCE, Suite, base64, ensure};
@@ -65,12 +62,8 @@ pub fn clients(suite: &Suite) -> Result {
     let (address, ctl) = (member.client(0), suite.ctl(member.client(0)));
     let grant = |id: usize| suite.call(address, "lease/grant", &json!({"ID": id, "TTL": 600}));
 
-    let mut watcher = TcpStream::connect(address).map_err(|error| error.to_string())?;
     let now = suite.world.call(address, "maintenance/status", &json!({}))?["header"]["revision"].take();
-    let watch = json!({"create_request": {"key": base64("watched"), "start_revision": now}}).to_string();
-    let request =
-        format!("POST /v3/watch HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{watch}", watch.len());
-    watcher.write_all(request.as_bytes()).map_err(|error| error.to_string())?;
+    let watcher = suite.world.watch(address, &json!({"key": base64("watched"), "start_revision": now}))?;
     (0..300).try_for_each(|_| suite.put(address, "watched", 30_000))?;
     suite.fault("a watcher that reads nothing", &ctl, "warn clients.watchers", "1 slow watcher");
     drop(watcher);

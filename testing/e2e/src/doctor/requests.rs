@@ -2,17 +2,16 @@
 
 use serde_json::json;
 
-use super::access::{PASSWORD, enable_users};
+use super::access::enable_users;
 use super::conditions::PAGE;
 use super::{Ctl, Suite, ensure};
-use crate::member;
 use crate::run::{self, Result};
+use crate::settings::PASSWORD;
 
 pub fn run(suite: &Suite) -> Result {
     failures(suite)?;
-    tenants(suite)?;
 
-    let mut etcd = suite.prepare(1, &["--max-request-bytes=1000"])?;
+    let mut etcd = suite.prepare_empty(1, &["--max-request-bytes=1000"])?;
     etcd.set_program(&suite.etcd()?);
     etcd.restart()?;
     refused(3, || suite.put(etcd.client(0), "large", 3000))?;
@@ -30,26 +29,27 @@ fn failures(suite: &Suite) -> Result {
     let mut cluster = suite.start(2, &["--election-timeout=3000"])?;
     let (address, ctl) = (&cluster.client(0).to_owned(), suite.ctl(cluster.client(0)));
     (0..3).try_for_each(|_| suite.put(address, "/app/key", 3))?;
-    ctl.run(&["compaction", "4"])?;
+    ctl.run(&["compaction", &suite.world.revision(address)?])?;
     refused(3, || ctl.run(&["watch", "/app/key", "--rev=2"]))?;
     suite.fault("a loop on a compacted watch", &ctl, FAILURES, "compacted");
-    (0..10).for_each(|_| drop(member::get(address, "/v2/keys/app")));
+    (0..10).for_each(|_| drop(suite.world.get(address, "/v2/keys/app")));
     suite.fault("a client of the v2 API", &ctl, FAILURES, "v2");
     let grant = || suite.call(address, "lease/grant", &json!({"ID": 1, "TTL": 600}));
     grant().and_then(|()| refused(20, grant))?;
     suite.fault("any other error", &ctl, FAILURES, "lease already exists");
 
     cluster.kill_one(1);
+    let ctl = suite.ctl_with(address, suite.world.connection_without_login());
     suite.eventually("a request that its client gives up is counted", || {
         refused(1, || ctl.run(&["put", "/slow/key", "v", "--command-timeout=1500ms"]))?;
-        let page = member::get(address, PAGE).unwrap_or_default();
+        let page = suite.world.get(address, PAGE).unwrap_or_default();
         ensure(page.split('{').any(|it| it.contains("\"Timeout\"") && it.contains("/slow/")), page)
     });
     Ok(())
 }
 
-fn tenants(suite: &Suite) -> Result {
-    let audit = suite.dir().join("audit.log");
+pub fn tenants(suite: &Suite) -> Result {
+    let audit = suite.world.private_dir("audit")?.join("audit.log");
     let mut member = suite.start(1, &["--bcrypt-cost=4", &format!("--audit-log={}", audit.display())])?;
     let anonymous = suite.ctl(member.client(0));
     suite.put(member.client(0), "/blue/a", 3000)?;

@@ -2,12 +2,12 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::json;
 
 use super::{Scenario, World};
 use crate::member::{self, Cluster};
@@ -136,25 +136,23 @@ impl Drop for Small {
 pub(super) const CANNOT_MOUNT: &str = "cannot mount a file system; run it as root";
 
 fn alone(world: &World) -> Result<String> {
-    let dir = world.scratch.dir.join("m");
-    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &[], None)?;
-    let Some(small) = Small::mount(cluster.data(0))? else { return world.skip(CANNOT_MOUNT) };
-    cluster.restart()?;
+    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return world.skip(CANNOT_MOUNT) };
+    let mut cluster = world.start(1, "m", &[])?;
     let at = cluster.client(0).to_owned();
     world.ctl(&at, &["put", "a", "1"])?;
     small.fill()?;
     world.ctl(&at, &["put", "a", "2"])?;
-    let acknowledged = add_until_refused(&at, "k")?;
+    let acknowledged = add_until_refused(world, &at, "k")?;
     cluster.kill_one(0);
     small.fill()?;
     cluster.spawn_one(0)?;
     wait::until(THRESHOLD, || has_keys(world, &at, acknowledged))?;
     small.fill()?;
-    add_until_refused(&at, "k-more")?;
+    add_until_refused(world, &at, "k-more")?;
     world.ctl(&at, &["del", "--prefix", "k"])?;
     compact(world, &at)?;
     let waiting = Instant::now();
-    wait::until(THRESHOLD, || put(&at, "k"))?;
+    wait::until(THRESHOLD, || put(world, &at, "k"))?;
     let took = waiting.elapsed();
     small.make_room()?;
     wait_for_condition(world, &at, false)?;
@@ -162,20 +160,18 @@ fn alone(world: &World) -> Result<String> {
 }
 
 fn exhausted(world: &World) -> Result<String> {
-    let dir = world.scratch.dir.join("m");
-    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &["--log-level=info"], None)?;
-    let Some(small) = Small::mount(cluster.data(0))? else { return world.skip(CANNOT_MOUNT) };
-    cluster.restart()?;
+    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return world.skip(CANNOT_MOUNT) };
+    let mut cluster = world.start(1, "m", &["--log-level=info"])?;
     let (at, ballast) = (cluster.client(0).to_owned(), cluster.data(0).join("member/store/spare"));
     let exhaust = |key: &str| {
-        let watch = Watch::open(&at)?;
+        let watch = Watch::open(world, &at)?;
         small.fill()?;
         // Its space stays in use.
         std::fs::rename(&ballast, small.0.join(key)).map_err(|error| error.to_string())?;
-        put(&at, key)?;
+        put(world, &at, key)?;
         watch.ends()?;
-        probe(&at, "/livez", 200)?;
-        probe(&at, "/readyz", 503)
+        probe(world, &at, "/livez", 200)?;
+        probe(world, &at, "/readyz", 503)
     };
     exhaust("k1")?;
     small.make_room()?;
@@ -205,12 +201,12 @@ fn nearly(world: &World) -> Result<String> {
     accepted(&["put", "a", "1"])?;
     accepted(&["put", LEASE, "1"])?;
     for _ in 0..20 {
-        (0..10).try_for_each(|_| put(at, "updated"))?;
+        (0..10).try_for_each(|_| put(world, at, "updated"))?;
         compact(world, at)?;
     }
 
     disks.iter().try_for_each(Small::fill)?;
-    add_until_refused(at, "k")?;
+    add_until_refused(world, at, "k")?;
     accepted(&["put", "compact_rev_key", "1"])?;
     accepted(&["put", LEASE, "12"])?;
     accepted(&["put", "a", r#"{"apiVersion":"v1","kind":"Pod","metadata":{"deletionTimestamp":"now"}}"#])?;
@@ -227,10 +223,10 @@ fn needed(world: &World) -> Result<String> {
     lead(world, &cluster)?;
     small.fill()?;
     // Slowly, so that it has little to catch up with.
-    for key in (0..VALUES).take_while(|_| probe(cluster.client(2), "/readyz", 200).is_ok()) {
-        put(cluster.client(0), &format!("k{key}"))?;
+    for key in (0..VALUES).take_while(|_| probe(world, cluster.client(2), "/readyz", 200).is_ok()) {
+        put(world, cluster.client(0), &format!("k{key}"))?;
     }
-    probe(cluster.client(2), "/readyz", 503)?;
+    probe(world, cluster.client(2), "/readyz", 503)?;
     for _ in 0..10 {
         world.ctl(&format!("{},{}", cluster.client(2), cluster.client(0)), &["put", "a", "1"])?;
     }
@@ -246,22 +242,18 @@ fn needed(world: &World) -> Result<String> {
 }
 
 fn beside_others(world: &World) -> Result<String> {
-    let dir = world.scratch.dir.join("m");
-    let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &["--log-level=warn"], None)?;
-    let Some(small) = Small::mount(cluster.data(0))? else { return world.skip(CANNOT_MOUNT) };
-    cluster.restart()?;
+    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return world.skip(CANNOT_MOUNT) };
+    let mut cluster = world.start(3, "m", &["--log-level=warn"])?;
     lead(world, &cluster)?;
     small.fill()?;
-    let watch = Watch::open(cluster.client(0))?;
-    (0..VALUES).try_for_each(|key| put(cluster.client(1), &format!("k{key}")))?;
+    let watch = Watch::open(world, cluster.client(0))?;
+    (0..VALUES).try_for_each(|key| put(world, cluster.client(1), &format!("k{key}")))?;
     watch.ends()?;
-    if member::leads(cluster.client(0))
-        || world.ctl(cluster.client(0), &["--command-timeout=1s", "endpoint", "status"]).is_ok()
-    {
+    if cluster.is_leader(0) || world.ctl(cluster.client(0), &["--command-timeout=1s", "endpoint", "status"]).is_ok() {
         return Err("it still leads, or accepts gRPC".to_owned());
     }
     for (path, status) in [("/livez", 200), ("/metrics", 200), ("/readyz", 503), ("/health", 503)] {
-        probe(cluster.client(0), path, status)?;
+        probe(world, cluster.client(0), path, status)?;
     }
     if !cluster.runs(0) {
         return Err(format!("the member with the full disk has ended: {}", cluster.said(0)));
@@ -285,16 +277,15 @@ pub(super) fn wait_for_condition(world: &World, at: &str, is_full: bool) -> Resu
 }
 
 /// Puts a large value.
-pub(super) fn put(at: &str, key: &str) -> Result {
+pub(super) fn put(world: &World, at: &str, key: &str) -> Result {
     let body = format!(r#"{{"key":"{}","value":"{}"}}"#, BASE64_STANDARD.encode(key), "dnZ2".repeat(VALUE_BYTES / 3));
-    let answer = member::post(at, "/v3/kv/put", &body).unwrap_or_default();
-    if answer.contains("\"revision\"") { Ok(()) } else { Err(format!("a put of {key}: {answer}")) }
+    world.call_with_text(at, "kv/put", &body).map(drop).map_err(|why| format!("a put of {key}: {why}"))
 }
 
 /// Adds keys until one is refused because of the disk rather than the quota. Returns how many were accepted.
-fn add_until_refused(at: &str, prefix: &str) -> Result<usize> {
+fn add_until_refused(world: &World, at: &str, prefix: &str) -> Result<usize> {
     for key in 0..VALUES {
-        match put(at, &format!("{prefix}{key}")) {
+        match put(world, at, &format!("{prefix}{key}")) {
             Err(why) if why.contains("database space exceeded: the disk of this member is nearly full") => {
                 return Ok(key);
             }
@@ -315,14 +306,12 @@ pub(super) fn has_keys(world: &World, at: &str, count: usize) -> Result {
 }
 
 pub(super) fn compact(world: &World, at: &str) -> Result {
-    let header = world.ctl(at, &["get", "none", "--write-out=fields"])?;
-    let revision = header.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).ok_or("no revision")?;
-    world.ctl(at, &["compaction", revision]).map(drop)
+    world.ctl(at, &["compaction", &world.revision(at)?]).map(drop)
 }
 
 /// Checks the HTTP status of a page.
-pub(super) fn probe(at: &str, path: &str, status: u16) -> Result {
-    let answer = member::get(at, path).unwrap_or_default();
+pub(super) fn probe(world: &World, at: &str, path: &str, status: u16) -> Result {
+    let answer = world.get(at, path).unwrap_or_default();
     if answer.split(' ').nth(1) == Some(&status.to_string()) {
         Ok(())
     } else {
@@ -331,26 +320,20 @@ pub(super) fn probe(at: &str, path: &str, status: u16) -> Result {
 }
 
 /// A watch that neither requires a leader nor reconnects.
-pub(super) struct Watch(TcpStream);
+pub(super) struct Watch(Box<dyn Read>);
 
 impl Watch {
-    pub fn open(at: &str) -> Result<Self> {
-        const BODY: &str = r#"{"create_request":{"key":"dw=="}}"#;
-        let open = || {
-            let mut stream = TcpStream::connect(at)?;
-            stream.set_read_timeout(Some(THRESHOLD))?;
-            let request =
-                format!("POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{BODY}", BODY.len());
-            stream.write_all(request.as_bytes())?;
-            stream.peek(&mut [0]).map(|_| Self(stream))
-        };
-        open().map_err(|error| format!("cannot watch: {error}"))
+    pub fn open(world: &World, at: &str) -> Result<Self> {
+        world.watch(at, &json!({"key": "dw=="})).map(Self)
     }
 
     /// Waits until the member closes it.
     pub fn ends(mut self) -> Result {
         let mut text = String::new();
-        self.0.read_to_string(&mut text).map_err(|error| format!("the watch has not ended: {error}"))?;
+        // That error is a connection that was closed without TLS's alert.
+        if let Some(error) = self.0.read_to_string(&mut text).err().filter(|it| it.kind() != ErrorKind::UnexpectedEof) {
+            return Err(format!("the watch has not ended: {error}"));
+        }
         if text.contains("\"created\":true") { Ok(()) } else { Err(format!("the watch was not created: {text}")) }
     }
 }

@@ -105,17 +105,17 @@ fn cut(cluster: &Cluster, one: usize, other: usize) -> Result {
 }
 
 /// Puts large values through `through` until `full` is suspended. A put may time out while the leader changes.
-fn write_until_suspended(cluster: &Cluster, through: usize, full: usize) -> Result {
+fn write_until_suspended(world: &World, cluster: &Cluster, through: usize, full: usize) -> Result {
     for key in 0..2 * VALUES {
-        if probe(cluster.client(full), "/readyz", 503).is_ok() && !cluster.is_leader(full) {
+        if probe(world, cluster.client(full), "/readyz", 503).is_ok() && !cluster.is_leader(full) {
             return Ok(());
         }
-        match put(cluster.client(through), &format!("k{key}")) {
+        match put(world, cluster.client(through), &format!("k{key}")) {
             Err(why) if why.contains("space exceeded") => return Err(why),
             _ => {}
         }
     }
-    wait::until(THRESHOLD, || probe(cluster.client(full), "/readyz", 503))
+    wait::until(THRESHOLD, || probe(world, cluster.client(full), "/readyz", 503))
 }
 
 fn keeps_accepting_puts(world: &World, cluster: &Cluster, through: usize) -> Result<String> {
@@ -136,7 +136,7 @@ fn cut_follower(world: &World, scenario: &Scenario, others: &Path) -> Result<Str
     let (cluster, small) = start(world, 2, others)?;
     cut(&cluster, 1, 2)?;
     small.fill()?;
-    write_until_suspended(&cluster, 0, 2)?;
+    write_until_suspended(world, &cluster, 0, 2)?;
     keeps_accepting_puts(world, &cluster, 0)
 }
 
@@ -147,7 +147,7 @@ fn cut_leader(world: &World) -> Result<String> {
     let (cluster, small) = start(world, 0, &world.server)?;
     cut(&cluster, 0, 2)?;
     small.fill()?;
-    write_until_suspended(&cluster, 1, 0)?;
+    write_until_suspended(world, &cluster, 1, 0)?;
     keeps_accepting_puts(world, &cluster, 1)
 }
 
@@ -163,7 +163,7 @@ fn beside_lagging(world: &World) -> Result<String> {
     cluster.stop_one(2);
     let leader = cluster.client(0).to_owned();
     // More than the ballast, which a snapshot may borrow.
-    (0..VALUES).try_for_each(|key| put(&leader, &format!("old{key}")))?;
+    (0..VALUES).try_for_each(|key| put(world, &leader, &format!("old{key}")))?;
     lagging.fill_nearly(1 << 20)?;
     cluster.spawn_one(2)?;
     wait::until(THRESHOLD, || match member::get(cluster.client(2), "/dolmen/v1/conditions").unwrap_or_default() {
@@ -172,7 +172,7 @@ fn beside_lagging(world: &World) -> Result<String> {
     })?;
     for key in 0..2 * VALUES {
         filling.fill()?;
-        match put(&leader, &format!("k{key}")) {
+        match put(world, &leader, &format!("k{key}")) {
             Err(why) if why.contains("space exceeded") => {
                 world.ctl(&leader, &["--command-timeout=30s", "del", "--prefix", "old"])?;
                 return Ok(format!("the alarm came after {key} puts"));

@@ -87,7 +87,7 @@ fn log_volume(world: &World) -> Result<String> {
         wait::until(THRESHOLD, || names(at, &log, "space"))?;
         // The first segment was allocated whole.
         for _ in 0..VALUES {
-            put(at, "k")?;
+            put(world, at, "k")?;
             if ballasts()?[1] < before[1] {
                 break;
             }
@@ -133,17 +133,17 @@ fn reserve(world: &World) -> Result<String> {
     // All but the end of the first segment is used up, and there is no room to prepare the next one.
     small.fill_nearly(50_000_000)?;
     for _ in 0..12 {
-        (0..10).try_for_each(|_| put(&at, "old"))?;
+        (0..10).try_for_each(|_| put(world, &at, "old"))?;
         compact(world, &at)?;
     }
 
     small.allocate_all()?;
-    let acknowledged = (0..4 * VALUES).take_while(|key| put(&at, &format!("k{key}")).is_ok()).count();
+    let acknowledged = (0..4 * VALUES).take_while(|key| put(world, &at, &format!("k{key}")).is_ok()).count();
     if acknowledged < 80 {
         return Err(format!("it took only {acknowledged} puts: {}", cluster.said(0)));
     }
-    wait::until(THRESHOLD, || probe(&at, "/readyz", 503))?;
-    probe(&at, "/livez", 200)?;
+    wait::until(THRESHOLD, || probe(world, &at, "/readyz", 503))?;
+    probe(world, &at, "/livez", 200)?;
     cluster.kill_one(0);
     small.make_room()?;
     start(&mut cluster)?;

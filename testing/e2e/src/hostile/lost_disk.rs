@@ -46,7 +46,7 @@ fn removed(world: &World) -> Result<String> {
     let mut cluster = Cluster::start(&world.server, 3, &world.scratch.dir.join("m"), &["--bcrypt-cost=4"])?;
     lead(world, &cluster)?;
     let at = cluster.client(0).to_owned();
-    let watch = Watch::open(&at)?;
+    let watch = Watch::open(world, &at)?;
     for line in
         ["put kept 1", "user add root:secret", "user add reader:secret", "user grant-role root root", "auth enable"]
     {
@@ -54,9 +54,9 @@ fn removed(world: &World) -> Result<String> {
     }
     wait::until(THRESHOLD, || run::remove(cluster.data(0)))?;
     watch.ends()?;
-    probe(&at, "/livez", 200)?;
-    probe(&at, "/readyz", 503)?;
-    probe(&at, "/health", 503)?;
+    probe(world, &at, "/livez", 200)?;
+    probe(world, &at, "/readyz", 503)?;
+    probe(world, &at, "/health", 503)?;
     wait::until(THRESHOLD, || world.ctl(cluster.client(1), &[ROOT, "put", "later", "1"]))?;
     for _ in 0..6 {
         world.ctl(&cluster.endpoints(), &[ROOT, "put", "later", "2"])?;
@@ -98,7 +98,7 @@ fn shell(dir: &Path, script: &str) -> Result<String> {
 
 fn moved(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("m");
-    let mut cluster = Cluster::start(&world.server, 1, &dir, &["--log-level=info"])?;
+    let mut cluster = world.start(1, "m", &["--log-level=info"])?;
     let at = cluster.client(0).to_owned();
     shell(&dir, "rm m0/member/LOCK m0/member/store/LOCK")?;
     wait::until(THRESHOLD, || {
@@ -108,22 +108,25 @@ fn moved(world: &World) -> Result<String> {
         )
         .map(drop)
     })?;
-    probe(&at, "/readyz", 200)?;
+    probe(world, &at, "/readyz", 200)?;
 
-    let segment = shell(&dir, "ls m0/member/wal/*.wal")?;
+    let segment = shell(&dir, &format!("ls {}/*.wal", cluster.log_dir(0).display()))?;
     for (count, path) in ["m0", "m0/member/store", "m0/member/store/MANIFEST", segment.trim()].into_iter().enumerate() {
-        put(&at, &format!("k{count}"))?;
-        shell(&dir, &format!("mv {path} aside"))?;
-        wait::until(THRESHOLD, || probe(&at, "/readyz", 503))?;
-        shell(&dir, &format!("cp -a aside {path}"))?;
+        put(world, &at, &format!("k{count}"))?;
+        // On the same file system, so that it keeps its identity.
+        let aside = if path == segment.trim() { cluster.log_dir(0).with_file_name("aside") } else { dir.join("aside") };
+        let aside = aside.display();
+        shell(&dir, &format!("mv {path} {aside}"))?;
+        wait::until(THRESHOLD, || probe(world, &at, "/readyz", 503))?;
+        shell(&dir, &format!("cp -a {aside} {path}"))?;
         // The member looks once a second.
         std::thread::sleep(Duration::from_secs(3));
-        probe(&at, "/readyz", 503).map_err(|why| format!("it serves on a copy of {path}: {why}"))?;
-        shell(&dir, &format!("rm -r {path}; mv aside {path}"))?;
+        probe(world, &at, "/readyz", 503).map_err(|why| format!("it serves on a copy of {path}: {why}"))?;
+        shell(&dir, &format!("rm -r {path}; mv {aside} {path}"))?;
         wait::until(THRESHOLD, || has_keys(world, &at, count + 1))
             .map_err(|why| format!("{why}: {}", cluster.said(0)))?;
     }
-    let conditions = member::get(&at, "/dolmen/v1/conditions").unwrap_or_default();
+    let conditions = world.get(&at, "/dolmen/v1/conditions").unwrap_or_default();
     if !cluster.runs(0) || conditions.contains("UncleanStart") {
         return Err(format!("it has not resumed in order: {conditions}"));
     }
@@ -135,17 +138,17 @@ fn replaced(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("m");
     let mut cluster = Cluster::start(&world.server, 1, &dir, &["--history-keep=0"])?;
     let at = cluster.client(0).to_owned();
-    put(&at, "k")?;
+    put(world, &at, "k")?;
     cluster.stop();
     shell(&dir, "cp -a m0 copy")?;
     let before = shell(&dir.join("copy"), CONTENT)?;
     cluster.restart()?;
-    (0..10).try_for_each(|_| put(&at, "large"))?;
+    (0..10).try_for_each(|_| put(world, &at, "large"))?;
     compact(world, &at)?;
     shell(&dir, "mv m0 old; mv copy m0")?;
     // This writes new files at once, unless the member has already noticed.
     let _may_be_refused = world.ctl(&at, &["defrag"]);
-    let accepted = (0..VALUES).take_while(|_| put(&at, "large").is_ok()).count();
+    let accepted = (0..VALUES).take_while(|_| put(world, &at, "large").is_ok()).count();
     cluster.stop();
     let after = shell(cluster.data(0), CONTENT)?;
     if after != before {

@@ -11,24 +11,30 @@ use crate::hostile::World;
 use crate::run::{self, Arguments, Result};
 use crate::{builds, mount_namespace, upgrade};
 
-const NO_ETCD: &str = "it begins with the files of a running etcd";
+/// The values with TLS and users.
+pub const SECURED: &[Value] = &[Value::Tls, Value::Password];
+/// For a scenario that begins with etcd's files.
+pub const ONLY_ETCD: Limit =
+    (&[Value::Founded, Value::Restored, Value::Upgraded], "it begins with the files of a running etcd");
 
-/// The values that a scenario cannot take, each with the reason.
-pub struct Limits(pub &'static [(Value, &'static str)]);
+/// Values that a scenario cannot take, and the reason.
+pub type Limit = (&'static [Value], &'static str);
+
+pub struct Limits(pub &'static [Limit]);
 
 impl Limits {
     pub const NONE: Self = Self(&[]);
-    /// For a scenario that begins with etcd's files.
-    pub const ONLY_ETCD: Self =
-        Self(&[(Value::Founded, NO_ETCD), (Value::Restored, NO_ETCD), (Value::Upgraded, NO_ETCD)]);
 
     pub fn values(&self) -> Vec<Value> {
-        self.0.iter().map(|(value, _)| *value).collect()
+        self.0.iter().flat_map(|(values, _)| *values).copied().collect()
     }
 
     pub fn print(&self, scenario: &str) {
         println!("{scenario}");
-        self.0.iter().for_each(|(value, why)| println!("    not {value}: {why}"));
+        for (values, why) in self.0 {
+            let names: Vec<String> = values.iter().map(Value::to_string).collect();
+            println!("    not {}: {why}", names.join(", "));
+        }
     }
 }
 
@@ -130,7 +136,7 @@ impl Runner {
     }
 
     fn obstacle(&self, cannot: &Limits, setting: Setting) -> Option<&'static str> {
-        if let Some((_, why)) = cannot.0.iter().find(|(value, _)| setting.has(*value)) {
+        if let Some((_, why)) = cannot.0.iter().find(|(values, _)| values.iter().any(|value| setting.has(*value))) {
             Some(why)
         } else if setting.needs_root() && !self.may_mount {
             Some("this setting needs root")

@@ -20,7 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(90);
 const WRITES: usize = 60;
 
 /// These let a cluster age in seconds.
-const FLAGS: [(&str, &str); 4] = [
+const FLAGS: [(&str, &str); 6] = [
+    ("--heartbeat-interval", "30"),
+    ("--election-timeout", "300"),
     ("--snapshot-count", "20"),
     ("--snapshot-catchup-entries", "10"),
     ("--strict-reconfig-check", "false"),
@@ -50,7 +52,7 @@ pub fn create(world: &World, cluster: &mut Cluster, count: usize) -> Result {
     let mut past = Past { world, cluster, count };
     past.start()?;
     past.ctl(&format!("put {PAST_KEYS}first 1"))?;
-    if setting.has(Value::Tls) {
+    if setting.is_secured() {
         past.enable_users()?;
     }
     if setting.has(Value::Aged) {

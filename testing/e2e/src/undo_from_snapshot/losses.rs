@@ -198,7 +198,7 @@ fn cut_off(etcd: &Etcd) -> Result {
 fn offline(etcd: &Etcd) -> Result {
     ["namespaces/shop", "roles/shop/a", "roles/shop/b"].iter().try_for_each(|key| etcd.put(key, json!({})))?;
     etcd.all(&["snapshot save offline.db"])?;
-    let file = File::open(etcd.dir.join("offline.db")).map_err(|error| error.to_string())?;
+    let file = File::open(etcd.world.scratch.dir.join("offline.db")).map_err(|error| error.to_string())?;
     let output = etcd.command("undo --from - -w yaml").stdin(file).output().map_err(|error| error.to_string())?;
     let listed = String::from_utf8_lossy(&output.stdout);
     if listed.contains(r#""shop": {"roles": 2}"#) { Ok(()) } else { Err(format!("the list lacks shop: {output:?}")) }

@@ -43,10 +43,11 @@ fn one_request(etcd: &Etcd) -> Result {
     let granted = etcd.expect("lease grant 600", 0, &[])?;
     let lease = granted.split(' ').nth(1).unwrap_or_default();
     etcd.all(&[&format!("put /app/lock 1 --lease {lease}"), &format!("lease revoke {lease}")])?;
-    etcd.expect("undo", 0, &["rev:5 ", "2 keys in /app/*", "!lock"])?;
+    let before = etcd.rev(5);
+    etcd.expect("undo", 0, &[&format!("rev:{before} "), "2 keys in /app/*", "!lock"])?;
     etcd.expect("undo /app/lock", 1, &["--with-leased"])?;
-    let run =
-        etcd.undo("--prefix /app/ --max-request-bytes 4000", &["revision 5", "snapshot save", "/app/retired"], 3)?;
+    let expected = [&format!("revision {before}"), "snapshot save", "/app/retired"];
+    let run = etcd.undo("--prefix /app/ --max-request-bytes 4000", &expected, 3)?;
     let resume = format!("--continue {run}");
     etcd.apply(&resume, &etcd.expect(&format!("undo {resume}"), 1, &["+ /app/b"])?, 0)?;
     etcd.expect("get --prefix /app/ --keys-only", 0, &["/app/a", "/app/b", "!retired", "!lock"])?;
@@ -58,26 +59,31 @@ fn one_request(etcd: &Etcd) -> Result {
 /// The user chooses the revision. A snapshot keeps it through a compaction.
 fn several_requests(etcd: &Etcd) -> Result {
     etcd.all(&["put /app/a/1 1", "put /app/b/1 2", "put /app/b/2 3", "del --prefix /app/a/", "del --prefix /app/b/"])?;
-    etcd.expect("undo --prefix /app/", 1, &["rev:4 ", "rev:5 ", "choose a revision"])?;
-    etcd.expect("undo --prefix /app/b/ --at -5m", 1, &["no times", "rev:5 "])?;
-    etcd.expect("undo --prefix /app/ --at rev:99", 1, &["the newest is 6"])?;
-    let plan = etcd.expect("undo --prefix /app/ --at rev:4", 0, &["3 deleted since"])?;
-    etcd.all(&["compact 3", "snapshot save after.db"])?;
+    let [compacted, oldest, whole, half, newest] = [2, 3, 4, 5, 6].map(|number| etcd.rev(number));
+    let [offers_whole, offers_half] = [whole, half].map(|revision| format!("rev:{revision} "));
+    let at = |revision: i64| format!("--prefix /app/ --at rev:{revision}");
+    etcd.expect("undo --prefix /app/", 1, &[&offers_whole, &offers_half, "choose a revision"])?;
+    etcd.expect("undo --prefix /app/b/ --at -5m", 1, &["no times", &offers_half])?;
+    etcd.expect(&format!("undo {}", at(etcd.rev(99))), 1, &[&format!("the newest is {newest}")])?;
+    let plan = etcd.expect(&format!("undo {}", at(whole)), 0, &["3 deleted since"])?;
+    etcd.all(&[&format!("compact {oldest}"), "snapshot save after.db"])?;
     etcd.compact()?;
     etcd.expect("undo --prefix /app/", 1, &["compacted", "--from SNAPSHOT", "shadow"])?;
-    etcd.expect("undo --prefix /app/ --at rev:4", 1, &["compacted revision 4", "--from SNAPSHOT"])?;
-    etcd.expect("undo --from after.db", 0, &["nothing", "rev:4 "])?;
-    etcd.expect("undo --from after.db --prefix /app/b/", 1, &["--at=rev:5"])?;
-    etcd.expect("undo --from after.db --prefix /app/ --at rev:2", 128, &["revisions 3 to 6"])?;
-    etcd.apply("--from after.db --prefix /app/ --at rev:4", &plan, 0)?;
+    etcd.expect(&format!("undo {}", at(whole)), 1, &[&format!("compacted revision {whole}"), "--from SNAPSHOT"])?;
+    etcd.expect("undo --from after.db", 0, &["nothing", &offers_whole])?;
+    etcd.expect("undo --from after.db --prefix /app/b/", 1, &[&format!("--at=rev:{half}")])?;
+    let kept = format!("revisions {oldest} to {newest}");
+    etcd.expect(&format!("undo --from after.db {}", at(compacted)), 128, &[&kept])?;
+    etcd.apply(&format!("--from after.db {}", at(whole)), &plan, 0)?;
     etcd.expect("get --prefix /app/ --print-value-only", 0, &["1\n2\n3\n"]).map(drop)
 }
 
 fn overwritten(etcd: &Etcd) -> Result {
     etcd.all(&["put key good", "snapshot save good.db", "put key bad"])?;
-    etcd.expect("undo key", 1, &["was overwritten", "--exact", "--at=rev:2"])?;
+    let good = etcd.rev(2);
+    etcd.expect("undo key", 1, &["was overwritten", "--exact", &format!("--at=rev:{good}")])?;
     etcd.expect("undo key --from good.db", 3, &["other values", "--exact", "!Nothing to do"])?;
-    let run = etcd.undo("key --exact --at rev:2", &["~ key"], 0)?;
+    let run = etcd.undo(&format!("key --exact --at rev:{good}"), &["~ key"], 0)?;
     etcd.expect(&format!("undo --revert {run}"), 1, &["overwrote"])?;
     etcd.expect("get key", 0, &["good"])?;
     ["undo --since -1m", "space"]
@@ -152,21 +158,17 @@ fn far_back(etcd: &Etcd) -> Result {
 }
 
 fn limited_user(etcd: &Etcd) -> Result {
-    etcd.all(&[
-        "put /app/a 1",
-        "put /z/a 1",
-        "del --prefix /",
-        "user add root:dummy",
-        "user add app:dummy",
-        "role add app",
-    ])?;
+    etcd.all(&["put /app/a 1", "put /z/a 1", "del --prefix /", "user add ann:dummy", "role add limited"])?;
     for prefix in ["/app/", "/z/", "dolmen/undo/"] {
-        etcd.all(&[&format!("role grant-permission app --prefix readwrite {prefix}")])?;
+        etcd.all(&[&format!("role grant-permission limited --prefix readwrite {prefix}")])?;
     }
-    etcd.all(&["user grant-role app app", "auth enable"])?;
-    etcd.expect("undo --user app:dummy --prefix /", 1, &["permission denied"])?;
-    etcd.expect("undo --user app:dummy /app/a /z/a", 0, &["2 deleted since"])?;
-    etcd.undo("--user app:dummy --prefix /app/", &["+ /app/a"], 0).map(drop)
+    etcd.all(&["user grant-role ann limited"])?;
+    if !etcd.world.setup.setting.is_secured() {
+        etcd.all(&["user add root:dummy", "auth enable"])?;
+    }
+    etcd.expect("undo --user ann:dummy --prefix /", 1, &["permission denied"])?;
+    etcd.expect("undo --user ann:dummy /app/a /z/a", 0, &["2 deleted since"])?;
+    etcd.undo("--user ann:dummy --prefix /app/", &["+ /app/a"], 0).map(drop)
 }
 
 /// An encrypted claim is not back without its volume.
@@ -176,7 +178,7 @@ fn claim(etcd: &Etcd) -> Result {
     etcd.put("persistentvolumes/v", json!({"spec": {"claimRef": {"namespace": "shop", "name": "data"}}}))?;
     etcd.all(&[&format!("put /registry/{CLAIM} k8s:enc:aescbc:v1:key:1"), "snapshot save claim.db"])?;
     for (lost, code) in [(&[CLAIM][..], 0), (&[CLAIM, "persistentvolumes/v"], 3)] {
-        for source in ["--at rev:4", "--from claim.db"] {
+        for source in [&format!("--at rev:{}", etcd.rev(4)), "--from claim.db"] {
             etcd.remove(lost)?;
             etcd.undo(&format!("--namespace shop {source}"), &[], code)?;
         }
@@ -211,7 +213,7 @@ fn marked_objects(etcd: &Etcd) -> Result {
     etcd.undo(&key, &["Left out", "/registry/secrets/shop/@"], 0)?;
     etcd.all(&[&format!(r#"put {key} {{"metadata":{{"uid":"another"}}}}"#)])?;
     etcd.expect(&format!("undo {key}"), 3, &["!was overwritten"])?;
-    etcd.expect(&format!("undo {key} --exact --at rev:4"), 3, &["new ones have their names"])?;
+    etcd.expect(&format!("undo {key} --exact --at rev:{}", etcd.rev(4)), 3, &["new ones have their names"])?;
     etcd.mark(OWNER)?;
     etcd.compact()?;
     etcd.remove(&[OWNER])?;
@@ -229,11 +231,12 @@ fn volumes(etcd: &Etcd) -> Result {
     etcd.mark(namespace)?;
     etcd.expect("undo --namespace shop --wait 0s", 1, &["about to erase the volume v"])?;
     etcd.put(volume, json!({"spec": spec, "status": {"phase": "Released"}}))?;
+    let [unmarked, marked] = [4, 5].map(|number| format!("--prefix /registry/ --at rev:{}", etcd.rev(number)));
     for from in ["", " --from erased.db"] {
         etcd.remove(&keys)?;
         etcd.all(&["snapshot save erased.db"])?;
-        etcd.expect(&format!("undo --prefix /registry/ --at rev:5{from}"), 0, &["already being deleted"])?;
-        etcd.undo(&format!("--prefix /registry/ --at rev:4{from}"), &["released these volumes", "!storageclasses"], 3)?;
+        etcd.expect(&format!("undo {marked}{from}"), 0, &["already being deleted"])?;
+        etcd.undo(&format!("{unmarked}{from}"), &["released these volumes", "!storageclasses"], 3)?;
     }
     etcd.remove(&[volume, claim])?;
     etcd.expect(&format!("undo /registry/{volume}"), 3, &["!still missing"]).map(drop)
@@ -248,8 +251,9 @@ fn replaced_secret(etcd: &Etcd) -> Result {
     etcd.remove(&keys)?;
     put(password, "new")?;
     etcd.expect("undo --helm-release web", 1, &["no deletion", "!password"])?;
-    etcd.undo("--helm-release db --at rev:3", &[password], 3)?;
-    etcd.expect(&format!("undo --helm-release db --at rev:3 --exclude /registry/{password}"), 0, &[]).map(drop)
+    let release = format!("--helm-release db --at rev:{}", etcd.rev(3));
+    etcd.undo(&release, &[password], 3)?;
+    etcd.expect(&format!("undo {release} --exclude /registry/{password}"), 0, &[]).map(drop)
 }
 
 /// The watch widens over small revisions, and stops at large ones, although those are of another prefix.

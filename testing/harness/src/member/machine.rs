@@ -1,5 +1,6 @@
 //! Sets a member's machine up as a [`Setting`] says: its user, the volume of its log, and TLS between the members.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,6 +37,18 @@ impl Drop for Mount {
     }
 }
 
+/// Removes a directory, or empties it if it is a mount point.
+fn clear(dir: &Path) -> Result {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == ErrorKind::ResourceBusy && is_empty(dir) => Ok(()),
+        outcome => outcome.map_err(|error| format!("cannot remove {}: {error}", dir.display())),
+    }
+}
+
+fn is_empty(dir: &Path) -> bool {
+    dir.read_dir().is_ok_and(|mut entries| entries.next().is_none())
+}
+
 /// Creates a directory that only the members of a setting can use, unless it exists.
 ///
 /// # Errors
@@ -61,7 +74,7 @@ impl Cluster {
         dir: &Path,
         certificates: &Path,
     ) -> Result<Self> {
-        let tls = setting.has(Value::Tls).then_some(certificates);
+        let tls = setting.is_secured().then_some(certificates);
         let mut cluster = Self::prepare(program, ports, dir, &[], tls)?;
         for at in 0..cluster.members.len() {
             let member = &mut cluster.members[at];
@@ -125,7 +138,7 @@ impl Cluster {
         member.machine.bound = None;
         for dir in [member.data.clone(), member.log_dir()] {
             if dir.exists() {
-                run::remove(&dir)?;
+                clear(&dir)?;
             }
         }
         member.make_dirs()
