@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Tests the package's units and doctor under cgroup v2. It runs in the virtual machine, beside the package.
 set -uo pipefail
+if ! grep -qw dolmen_vm=1 /proc/cmdline; then
+    echo "this is not the virtual machine of \`cargo xtask vm units\`" >&2
+    exit 1
+fi
 exec &>/dev/console
 cd /root || exit
 
@@ -23,12 +27,12 @@ check() {
     fi
 }
 
-# eventually COMMAND...: tries for two minutes.
+# eventually COMMAND...: tries for a minute.
 eventually() {
-    local deadline=$((SECONDS + 120))
+    local deadline=$((SECONDS + 60))
     until "$@"; do
         ((SECONDS < deadline)) || return 1
-        sleep 3
+        sleep 5
     done
 }
 
@@ -108,15 +112,15 @@ without_the_oom_policy_it_restarts() {
 }
 
 doctor_names_a_cpu_limit() {
-    configure CPUQuota=20%
+    configure CPUQuota=10%
     eventually has_key
     in_group 'sh -c "while :; do :; done"' &
-    eventually finds warn machine.cpu throttl
+    eventually finds warn machine.cpu 'hits its CPU limit'
 }
 
 doctor_names_a_memory_limit_that_kills() {
     configure MemoryMax=2M
-    eventually finds fail host 'memory limit'
+    eventually finds fail reach.local 'memory limit'
 }
 
 the_data_has_stayed() {

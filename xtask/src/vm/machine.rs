@@ -79,6 +79,14 @@ impl Machine {
         Ok(Self { architecture, kernel: image.join("kernel"), initramfs })
     }
 
+    /// Names all that decides a run besides its seed: qemu's version, and a hash of the kernel and all files.
+    pub fn identity(&self) -> Result<String> {
+        let version = run::text(self.architecture.emulator().arg("--version"))?;
+        let mut hash = Command::new("sh");
+        let hash = run::text(hash.args(["-c", "cat \"$@\" | sha256sum", "sh"]).args([&self.kernel, &self.initramfs]))?;
+        Ok(format!("{}, files {}", version.lines().next().unwrap_or_default(), hash.get(..16).unwrap_or_default()))
+    }
+
     /// Runs the machine until it reboots or panics, and passes on each line of its console. `parameters` go to the
     /// kernel, and `options` to qemu.
     pub fn boot(&self, parameters: &str, options: &[&str], see: &mut dyn FnMut(&str)) -> Result {
@@ -87,7 +95,8 @@ impl Machine {
         qemu.args(["-accel", "tcg", "-m", "2048", "-nodefaults", "-no-user-config", "-nic", "none", "-no-reboot"]);
         qemu.args(["-display", "none", "-serial", "stdio"]).args(options);
         qemu.arg("-kernel").arg(&self.kernel).arg("-initrd").arg(&self.initramfs);
-        qemu.arg("-append").arg(format!("console={console} quiet panic=-1 {FASTER} {parameters}"));
+        // Without `dolmen_vm`, the programs for this machine refuse to run.
+        qemu.arg("-append").arg(format!("dolmen_vm=1 console={console} quiet panic=-1 {FASTER} {parameters}"));
         run::watch(&mut qemu, Some(LIMIT), see)?.ok(&qemu)
     }
 }

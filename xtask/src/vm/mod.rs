@@ -113,18 +113,23 @@ fn passes(explorer: &Explorer, seed: u64, options: &Options) -> bool {
 
 fn explore(explorer: &Explorer, seed: u64, folder: &Path, options: &Options) -> Result<String> {
     if folder.exists() {
-        run::remove(folder)?;
-    }
-    let console = explorer.play(seed)?;
-    let mut summary = explorer.judge(&console, folder)?;
-    if options.checks_repetition && seed == options.seeds.start {
-        let second = explorer.play(seed)?;
-        if second != console {
-            explorer.judge(&second, &folder.join("second"))?;
-            return Err("a second run has printed something else".into());
+        let earlier = folder.with_extension("earlier");
+        if earlier.exists() {
+            run::remove(&earlier)?;
         }
-        summary += "; a second run is identical";
+        std::fs::rename(folder, &earlier).map_err(|error| format!("{}: {error}", folder.display()))?;
     }
+    let console = explorer.play(seed);
+    let mut verdict = explorer.judge(&console, folder);
+    if options.checks_repetition && seed == options.seeds.start {
+        let second = explorer.play(seed);
+        if second != console {
+            let second = explorer.judge(&second, &folder.join("second"));
+            return Err(format!("two runs differ; their verdicts are {verdict:?} and {second:?}"));
+        }
+        verdict = verdict.map(|summary| summary + "; a second run is identical");
+    }
+    let summary = verdict?;
     if !options.is_verbose {
         run::remove(folder)?;
     }

@@ -36,24 +36,27 @@ impl Explorer {
         };
         run::run(build("./cmd/vm/guest", &files.join("bin/guest")).env("GOARCH", architecture.name()))?;
         run::run(&mut build("./cmd/vm/judge", &judge))?;
-        Ok(Self { machine: Machine::new(architecture, &files)?, judge, is_verbose })
+        let machine = Machine::new(architecture, &files)?;
+        println!("a seed repeats with {}", machine.identity()?);
+        Ok(Self { machine, judge, is_verbose })
     }
 
-    /// Returns all that the machine has printed, which includes every log and history with its times.
-    pub fn play(&self, seed: u64) -> Result<String> {
+    /// Returns all that the machine has printed, which includes every log and history with its times. If qemu
+    /// fails, that is the last line.
+    pub fn play(&self, seed: u64) -> String {
         // An instruction takes 1, 2 or 4 ns, and the clock skips the time in which the processor is idle.
         // Only while it records does qemu keep its own threads from racing; without that, a busy host changes some runs.
         let clock = format!("shift={},sleep=off,rr=record,rrfile=/dev/null", seed % 3);
         let options = ["-icount", &clock, "-seed", &seed.to_string(), "-rtc", START];
         let (mut console, mut is_shown) = (String::new(), self.is_verbose);
-        self.machine.boot(&format!("seed={seed}"), &options, &mut |line| {
+        let ended = self.machine.boot(&format!("seed={seed}"), &options, &mut |line| {
             is_shown &= line != RESULTS.trim_end();
             if is_shown {
                 println!("{line}");
             }
             console.extend([line, "\n"]);
-        })?;
-        Ok(console)
+        });
+        console + &ended.err().unwrap_or_default()
     }
 
     /// Unpacks the results of [`Self::play`] into `folder`, and returns a summary if they pass.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"net"
 	"sync"
 	"time"
 
@@ -15,10 +16,12 @@ import (
 	"dolmen.invalid/interop/internal/cluster"
 )
 
-// Each request costs the host time, and waiting costs none. So most requests come just as a fault begins or ends.
+// Each request costs the host time, and waiting costs none. So most requests come in bursts: as a fault begins or ends,
+// and as a member starts.
 const (
-	quietRate     = 10
-	burstRate     = 200
+	// quietRate is for all lasting clients together, and burstRate for each member.
+	quietRate     = 6
+	burstRate     = 40
 	burstDuration = 400 * time.Millisecond
 	// burstLead is the most by which a burst precedes its fault.
 	burstLead = burstDuration / 2
@@ -26,59 +29,59 @@ const (
 
 // clients sends the traffic of etcd's robustness suite, and records it for that suite's checks.
 type clients struct {
-	set      *client.ClientSet
-	limiter  *rate.Limiter
-	requests sync.WaitGroup
+	set  *client.ClientSet
+	kind traffic.Traffic
+	// shared is what all loops of requests have in common.
+	shared   traffic.RunTrafficLoopParam
+	ctx      context.Context
 	cancel   context.CancelFunc
+	requests sync.WaitGroup
 	// followers has a watch of all keys for each endpoint.
 	followers   map[string]*follower
 	stopWatches context.CancelFunc
 }
 
+var kinds = map[string]traffic.Traffic{"etcd": traffic.EtcdPutDeleteLease, "kubernetes": traffic.Kubernetes}
+
 func startClients(setting setting, endpoints []string) *clients {
-	kind := map[string]traffic.Traffic{"etcd": traffic.EtcdPutDeleteLease, "kubernetes": traffic.Kubernetes}[setting.Traffic]
 	traffic.RequestTimeout = setting.Timeout
 	c := &clients{
 		set:       client.NewSet(identity.NewIDProvider(), started),
-		limiter:   rate.NewLimiter(quietRate, 1),
+		kind:      kinds[setting.Traffic],
 		followers: map[string]*follower{},
 	}
-	var ctx, watches context.Context
-	ctx, c.cancel = context.WithCancel(context.Background())
-	watches, c.stopWatches = context.WithCancel(context.Background())
-	check(traffic.CheckEmptyDatabaseAtStart(ctx, zap.NewNop(), endpoints, c.set))
-
-	for _, endpoint := range endpoints {
-		c.followers[endpoint] = follow(watches, c.connect(endpoint))
-	}
-
-	keys, storage := traffic.NewKeyStore(10, "key"), traffic.NewKubernetesStorage()
-	requests := traffic.RunTrafficLoopParam{
-		QPSLimiter:                         c.limiter,
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.shared = traffic.RunTrafficLoopParam{
+		QPSLimiter:                         rate.NewLimiter(quietRate, 1),
 		IDs:                                c.set.IdentityProvider(),
 		LeaseIDStorage:                     identity.NewLeaseIDStorage(),
 		NonUniqueRequestConcurrencyLimiter: traffic.NewConcurrencyLimiter(2),
-		KeyStore:                           keys,
-		Storage:                            storage,
+		KeyStore:                           traffic.NewKeyStore(10, "key"),
+		Storage:                            traffic.NewKubernetesStorage(),
 	}
+	check(traffic.CheckEmptyDatabaseAtStart(c.ctx, zap.NewNop(), endpoints, c.set))
+
+	var watches context.Context
+	watches, c.stopWatches = context.WithCancel(context.Background())
 	for _, endpoint := range endpoints {
-		c.requests.Go(func() { kind.RunKeyValueLoop(ctx, c.connect(endpoint), requests) })
+		c.followers[endpoint] = follow(watches, c.connect(endpoint))
+		c.requests.Go(func() { c.kind.RunKeyValueLoop(c.ctx, c.connect(endpoint), c.shared) })
 	}
-	for range 2 {
-		c.requests.Go(func() { kind.RunKeyValueLoop(ctx, c.connect(endpoints...), requests) })
-	}
+	c.requests.Go(func() { c.kind.RunKeyValueLoop(c.ctx, c.connect(endpoints...), c.shared) })
 	c.requests.Go(func() {
-		kind.RunWatchLoop(ctx, c.connect(endpoints...), traffic.RunWatchLoopParam{
+		c.kind.RunWatchLoop(c.ctx, c.connect(endpoints...), traffic.RunWatchLoopParam{
 			Config:     traffic.Watch{RevisionOffsetRange: traffic.Range{Min: -20, Max: 10}},
-			QPSLimiter: c.limiter,
-			KeyStore:   keys,
-			Storage:    storage,
+			QPSLimiter: c.shared.QPSLimiter,
+			KeyStore:   c.shared.KeyStore,
+			Storage:    c.shared.Storage,
 			Logger:     zap.NewNop(),
 		})
 	})
-	c.requests.Go(func() {
-		kind.RunCompactLoop(ctx, c.connect(endpoints...), traffic.RunCompactLoopParam{Period: 3 * time.Second})
-	})
+	// Two, because one host may be the spare for the rest of the run.
+	for i, period := range []time.Duration{5 * time.Second, 7 * time.Second} {
+		compactions := traffic.RunCompactLoopParam{Period: period}
+		c.requests.Go(func() { c.kind.RunCompactLoop(c.ctx, c.connect(endpoints[i]), compactions) })
+	}
 	return c
 }
 
@@ -90,9 +93,38 @@ func (c *clients) connect(endpoints ...string) *client.RecordingClient {
 	return must(c.set.NewClient(endpoints))
 }
 
-func (c *clients) burst() {
-	c.limiter.SetLimit(burstRate)
-	time.AfterFunc(burstDuration, func() { c.limiter.SetLimit(quietRate) })
+// burst gives each member a new client, from its first answer on. The lasting clients would miss the first seconds of a
+// member that starts, because they wait ever longer between their attempts to connect.
+func (c *clients) burst(members ...*cluster.Member) {
+	for _, m := range members {
+		c.requests.Go(func() {
+			if !c.awaitPort(m) {
+				return
+			}
+			recorder := c.connect(m.Client)
+			defer recorder.Close()
+			ctx, cancel := context.WithTimeout(c.ctx, serveLimit)
+			defer cancel()
+			if _, err := recorder.Get(ctx, "probe"); err != nil {
+				return
+			}
+			finish := make(chan struct{})
+			time.AfterFunc(burstDuration, func() { close(finish) })
+			quick := c.shared
+			quick.QPSLimiter, quick.Finish = rate.NewLimiter(burstRate, 2), finish
+			c.kind.RunKeyValueLoop(ctx, recorder, quick)
+		})
+	}
+}
+
+func (c *clients) awaitPort(m *cluster.Member) bool {
+	for ; !m.Exited() && c.ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
+		if connection, err := net.Dial("tcp", m.Client); err == nil {
+			connection.Close()
+			return true
+		}
+	}
+	return false
 }
 
 func (c *clients) stopRequests() {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -57,8 +58,6 @@ var faults = []fault{
 	{name: "failed-join", scope: membership, inject: failToJoin},
 }
 
-const dropAll = "loss 100%"
-
 // stopLimit is how long a member may take to shut down.
 const stopLimit = 30 * time.Second
 
@@ -71,11 +70,19 @@ func requireRunning(members ...*cluster.Member) {
 	}
 }
 
-func restart(members ...*cluster.Member) func() {
+// requireNoCrash is for a start that may be refused, or find its member removed.
+func requireNoCrash(m *cluster.Member) {
+	if m.Exited() && !slices.Contains([]int{0, 1, 65}, m.ExitState().ExitCode()) {
+		violation("%s has crashed: %v", m, m.ExitState())
+	}
+}
+
+func (w *world) restart(members ...*cluster.Member) func() {
 	return func() {
 		for _, m := range members {
 			check(m.Start())
 		}
+		w.traffic.burst(members...)
 	}
 }
 
@@ -87,10 +94,10 @@ func signal(number syscall.Signal, members ...*cluster.Member) {
 	}
 }
 
-func kill(_ *world, m *cluster.Member, _ *rand.Rand) func() {
+func kill(w *world, m *cluster.Member, _ *rand.Rand) func() {
 	requireRunning(m)
 	m.Kill()
-	return restart(m)
+	return w.restart(m)
 }
 
 func killAll(w *world, _ *cluster.Member, _ *rand.Rand) func() {
@@ -99,10 +106,10 @@ func killAll(w *world, _ *cluster.Member, _ *rand.Rand) func() {
 	for _, m := range members {
 		m.Kill()
 	}
-	return restart(members...)
+	return w.restart(members...)
 }
 
-func stop(_ *world, m *cluster.Member, _ *rand.Rand) func() {
+func stop(w *world, m *cluster.Member, _ *rand.Rand) func() {
 	requireRunning(m)
 	stopped := make(chan error)
 	go func() { stopped <- m.Terminate(stopLimit) }()
@@ -112,7 +119,7 @@ func stop(_ *world, m *cluster.Member, _ *rand.Rand) func() {
 		} else if status := m.ExitState().Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGTERM {
 			violation("%s has not shut down cleanly: %v", m, m.ExitState())
 		}
-		restart(m)()
+		w.restart(m)()
 	}
 }
 
@@ -145,7 +152,7 @@ func (w *world) cutPowerOf(members ...*cluster.Member) func() {
 			w.disks[w.host(m)].remount()
 			reconnect[i]()
 		}
-		restart(members...)()
+		w.restart(members...)()
 	}
 }
 
@@ -224,15 +231,14 @@ func stepClock(_ *world, _ *cluster.Member, random *rand.Rand) func() {
 	return func() { step(-offset) }
 }
 
-func moveLeader(w *world, m *cluster.Member, _ *rand.Rand) func() {
-	members := w.cluster.Members
+// moveLeader may fail beside another fault.
+func moveLeader(w *world, _ *cluster.Member, random *rand.Rand) func() {
+	members := w.leaderFirst()
+	leader, successor := members[0], pick(random, members[1:]...)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for _, other := range members {
-			// It may fail beside another fault, and does nothing unless that member leads.
-			_ = other.HandOver(m, time.Second)
-		}
+		say("%s hands over to %s, with the error %v", leader, successor, leader.HandOver(successor, time.Second))
 	}()
 	return func() { <-done }
 }

@@ -10,6 +10,7 @@
 package main
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"runtime/pprof"
@@ -30,6 +31,9 @@ var (
 func main() {
 	if len(os.Args) != 4 {
 		fatal("usage: guest SEED SERVER RESULTS")
+	}
+	if !bytes.Contains(must(os.ReadFile("/proc/cmdline")), []byte("dolmen_vm=1")) {
+		fatal("this is not the virtual machine of `cargo xtask vm`, and its disks and routes would be overwritten")
 	}
 	seed := must(strconv.ParseUint(os.Args[1], 10, 64))
 	time.AfterFunc(runLimit, func() {

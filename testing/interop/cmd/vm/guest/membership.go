@@ -105,6 +105,7 @@ func failToJoin(w *world, _ *cluster.Member, random *rand.Rand) func() {
 		w.wipe(spare)
 		check(spare.Start())
 		time.Sleep(wrongStart)
+		requireNoCrash(spare)
 		if !spare.Exited() {
 			say("the learner %s ends", spare)
 			revive = end(w, spare, random)
@@ -157,6 +158,7 @@ func startInVain(m *cluster.Member) {
 	if m.WaitReady(ctx) == nil {
 		violation("%s serves from a directory that is not its own", m)
 	}
+	requireNoCrash(m)
 	m.Kill()
 }
 
@@ -185,7 +187,7 @@ func (w *world) join(ctx context.Context, m *cluster.Member) error {
 	for {
 		if m.Exited() {
 			say("%s starts to join", m)
-			check(m.Start())
+			w.restart(m)()
 		}
 		attempt, cancel := context.WithTimeout(ctx, 3*time.Second)
 		err := w.cluster.Promote(attempt, m)

@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -13,10 +14,22 @@ import (
 type network struct {
 	hosts   int
 	latency time.Duration
+
+	mu sync.Mutex
+	// faults are the impairments that last, oldest first.
+	faults []*impairment
+}
+
+// impairment gives the packets from some hosts to others these options of netem.
+type impairment struct {
+	from, to []int
+	options  string
 }
 
 // Both ends of every link have this address, so that the links need no ARP.
 const hardwareAddress = "02:00:00:00:00:01"
+
+const dropAll = "loss 100%"
 
 // clientHost is the number of the clients' host. Those of members count from 0.
 const clientHost = 99
@@ -31,8 +44,8 @@ func launcher(host int) []string {
 	return []string{"nsenter", fmt.Sprintf("--net=/run/netns/host%d", host)}
 }
 
-func newNetwork(hosts int, latency time.Duration) network {
-	n := network{hosts: hosts, latency: latency}
+func newNetwork(hosts int, latency time.Duration) *network {
+	n := &network{hosts: hosts, latency: latency}
 	var links []string
 	for host := range hosts {
 		links = append(links, fmt.Sprintf("netns add host%d", host))
@@ -59,13 +72,13 @@ func newNetwork(hosts int, latency time.Duration) network {
 		}
 		batch(host, "ip", commands)
 		if host != clientHost {
-			n.shape(host, n.peersOf(host), n.healthy())
+			n.shape(host, n.peersOf(host))
 		}
 	}
 	return n
 }
 
-func (n network) peersOf(host int) []int {
+func (n *network) peersOf(host int) []int {
 	var peers []int
 	for other := range n.hosts {
 		if other != host {
@@ -75,21 +88,38 @@ func (n network) peersOf(host int) []int {
 	return peers
 }
 
-func (n network) healthy() string { return fmt.Sprintf("delay %dus", n.latency.Microseconds()) }
+func (n *network) healthy() string { return fmt.Sprintf("delay %dus", n.latency.Microseconds()) }
 
-// impair gives the packets from some hosts to others these options of netem, and returns the function that ends this.
-func (n network) impair(from, to []int, options string) func() {
-	apply := func(options string) {
+// impair begins an impairment, and returns the function that ends it.
+func (n *network) impair(from, to []int, options string) func() {
+	fault := &impairment{from, to, options}
+	change := func(edit func()) {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		edit()
 		for _, host := range from {
-			n.shape(host, to, options)
+			n.shape(host, to)
 		}
 	}
-	apply(options)
-	return func() { apply(n.healthy()) }
+	change(func() { n.faults = append(n.faults, fault) })
+	return func() {
+		change(func() { n.faults = slices.DeleteFunc(n.faults, func(other *impairment) bool { return other == fault }) })
+	}
+}
+
+// options are those of a link's newest impairment, unless an earlier one has cut it.
+func (n *network) options(from, to int) string {
+	options := n.healthy()
+	for _, fault := range n.faults {
+		if slices.Contains(fault.from, from) && slices.Contains(fault.to, to) && options != dropAll {
+			options = fault.options
+		}
+	}
+	return options
 }
 
 // impairBoth is like impair, for both directions.
-func (n network) impairBoth(some, others []int, options string) func() {
+func (n *network) impairBoth(some, others []int, options string) func() {
 	out, in := n.impair(some, others, options), n.impair(others, some, options)
 	return func() {
 		out()
@@ -98,14 +128,14 @@ func (n network) impairBoth(some, others []int, options string) func() {
 }
 
 // reset closes all connections between a host and its peers.
-func (n network) reset(host int) {
+func (n *network) reset(host int) {
 	execute("", slices.Concat(launcher(host), []string{"ss", "--kill", "--tcp", "--numeric", "not dst " + address(clientHost)})...)
 }
 
-func (n network) shape(from int, to []int, options string) {
+func (n *network) shape(from int, to []int) {
 	var commands []string
 	for _, other := range to {
-		commands = append(commands, fmt.Sprintf("qdisc replace dev to%d root handle 1: netem %s", other, options))
+		commands = append(commands, fmt.Sprintf("qdisc replace dev to%d root handle 1: netem %s", other, n.options(from, other)))
 	}
 	batch(from, "tc", commands)
 }

@@ -36,6 +36,11 @@ type episode struct {
 	awaitsRecovery bool
 }
 
+// allowsProbes is false for short episodes, which the probes would prolong.
+func (e episode) allowsProbes() bool {
+	return len(e.faults) == 1 && e.faults[0].sparesOthers && e.duration >= 4*time.Second
+}
+
 type drawnFault struct {
 	fault
 	// target counts members from the leader.

@@ -14,6 +14,8 @@ import (
 )
 
 const (
+	// reconnectLimit is for links between followers, of which a recovery says nothing.
+	reconnectLimit = 3 * time.Second
 	// serveLimit allows for three elections, of which two may split the vote.
 	serveLimit = 7 * time.Second
 	// leaderMemory is well within the election timeout, before which a member of etcd does not doubt its leader.

@@ -20,7 +20,7 @@ type world struct {
 	// all has the members and the spare, by the number of their host.
 	all     []*cluster.Member
 	disks   []disk
-	network network
+	network *network
 	results results
 	traffic *clients
 	leases  *leaseClients
@@ -60,9 +60,13 @@ func newWorld(setting setting, server, folder string) *world {
 func (w *world) host(m *cluster.Member) int { return slices.Index(w.all, m) }
 
 func (w *world) play(episode episode) {
+	hasProbes := w.hasRecovered && episode.allowsProbes()
+	if hasProbes {
+		time.Sleep(reconnectLimit)
+	}
 	members := w.leaderFirst()
 	var probes *probes
-	if w.hasRecovered && len(episode.faults) == 1 && episode.faults[0].sparesOthers {
+	if hasProbes {
 		target := episode.faults[0].target
 		probes = w.startProbes(slices.Delete(slices.Clone(members), target, target+1))
 	}
@@ -71,7 +75,7 @@ func (w *world) play(episode episode) {
 	var repairs []func()
 	for _, fault := range episode.faults {
 		time.Sleep(max(0, fault.after-burstLead))
-		w.traffic.burst()
+		w.traffic.burst(members...)
 		time.Sleep(min(fault.after, burstLead))
 		target := members[fault.target]
 		say("%s: %s, number %d from the leader", fault.name, target, fault.target)
@@ -84,12 +88,12 @@ func (w *world) play(episode episode) {
 	<-end
 
 	say("repair")
+	w.traffic.burst(members...)
 	// A change of members may end only after the other fault.
 	var all sync.WaitGroup
 	for _, repair := range repairs {
 		all.Go(repair)
 	}
-	w.traffic.burst()
 	all.Wait()
 	if episode.awaitsRecovery && !hasViolation.Load() {
 		w.awaitRecovery()
