@@ -24,6 +24,7 @@ mod kube;
 mod lint;
 mod manual;
 mod monitoring;
+mod mutate;
 mod nightly;
 mod plan;
 mod previous;
@@ -77,6 +78,11 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             real members, clients and faults in an emulated machine that repeats a seed exactly; needs Go and qemu
                             (--seed: only that one, with its steps; --twice: the first seed must print the same again)
   vm units [--server PATH]  the package's units and doctor under cgroup v2, on Debian in that machine; needs root
+  mutate [--seed N] [--draw N] [--skip N] [--only PATH] [--seconds N] [--without CRATE,...] [--again] [--quick]
+                            how many of 150 drawn mutants of the core the tests catch; resumes; needs cargo-mutants and Go
+                            (--skip: the sample after the first N; --seconds: for a mutant in its crate, and again above;
+                            --only: draw in this folder or file; --again: retry the survivors;
+                            --without: leave out these crates' tests; --quick: only the tests of a mutant's own crate)
   crash [--quick]           power loss and kill -9
   power-loss [--rounds N] [--server PATH]
                             three members on ext4 and XFS lose power under writes; needs root and xfsprogs
@@ -196,6 +202,7 @@ fn main() -> ExitCode {
         "chart" => chart::run(rest),
         "console" => console::run(rest),
         "sim" => sim::run(rest),
+        "mutate" => mutate::run(rest),
         "crash" => crash::run(rest),
         "backup" => {
             builds::delegate("dolmen-e2e", &[&["hostile", "--only", "archive"].map(str::to_owned), rest].concat())

@@ -72,7 +72,8 @@ fn packages() -> impl Iterator<Item = PathBuf> {
     folders.filter(|folder| folder.join("Cargo.toml").is_file())
 }
 
-fn programs_of(package: &Path) -> Vec<String> {
+/// `--test=NAME` for each integration test program of the package in this folder.
+pub fn programs_of(package: &Path) -> Vec<String> {
     let is_program = |path: &PathBuf| path.extension().is_some_and(|it| it == "rs") || path.join("main.rs").is_file();
     let programs = entries(package.join("tests")).filter(is_program);
     programs.filter_map(|path| Some(format!("--test={}", path.file_stem()?.display()))).collect()

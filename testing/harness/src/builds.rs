@@ -4,7 +4,7 @@
 //! same features and compiles nothing twice. The dependencies are optimized. The workspace's own crates have assertions
 //! and overflow checks, and compile incrementally unless `CARGO_INCREMENTAL` is 0.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::run::{self, Result};
@@ -89,8 +89,35 @@ pub fn test(packages: Packages) -> Result<Command> {
 /// Like [`cargo`].
 pub fn test_of(package: &str, target: &str) -> Result<Command> {
     let mut cargo = cargo("test")?;
-    cargo.args(PROGRAMS.iter().chain([&package]).map(|name| format!("--package={name}"))).arg(target);
+    select(&mut cargo, &[package]).arg(target);
     Ok(cargo)
+}
+
+/// Selects these packages, and those without a library that turn on the features of the whole workspace.
+pub fn select<'c>(cargo: &'c mut Command, packages: &[&str]) -> &'c mut Command {
+    cargo.args(PROGRAMS.iter().chain(packages).map(|name| format!("--package={name}")))
+}
+
+/// Copies the third-party crates of the shared build to `artifacts`, the folder `ci` in another tree's target folder.
+/// Cargo then compiles only those that differ. Building in the shared folder instead would replace its programs. The
+/// workspace's crates stay behind: Cargo judges them by the times of their files, so it could take one tree's for the other's.
+///
+/// # Errors
+/// A file cannot be copied.
+pub fn copy_dependencies(artifacts: &Path) -> Result {
+    for (folder, prefix) in [("deps", "lib"), ("build", ""), (".fingerprint", "")] {
+        let is_wanted = |name: &str| name.starts_with(prefix) && !name.contains("dolmen");
+        let entries = path(folder).read_dir().into_iter().flatten().flatten();
+        let entries = entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()));
+        let wanted: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        let copy = artifacts.join(folder);
+        run::make_dir(&copy)?;
+        // A command line has a limited length.
+        for paths in wanted.chunks(500) {
+            run::run(Command::new("cp").arg("-a").args(paths).arg(&copy))?;
+        }
+    }
+    Ok(())
 }
 
 /// `cargo nextest run` on the build of [`test`].

@@ -25,7 +25,7 @@ impl Release {
         if !release.program(RUST_TESTS).exists() {
             run::stage(&format!("build the tests of {commit}"), || {
                 release.unpack(commit)?;
-                release.copy_dependencies()?;
+                builds::copy_dependencies(&release.artifacts())?;
                 release.compile()
             })?;
         }
@@ -67,22 +67,6 @@ impl Release {
         let archive = self.root.join("target/sources.tar");
         run::run(Command::new("git").args(["archive", "--output"]).arg(&archive).arg(commit).current_dir(run::root()))?;
         run::run(Command::new("tar").args(["--no-same-owner", "-xf"]).arg(&archive).current_dir(&self.root))
-    }
-
-    /// Copies the third-party crates of the shared build, of which Cargo then compiles only those that differ. Building
-    /// in that folder instead would replace its programs. The workspace's crates stay behind: Cargo judges them by the
-    /// times of their files, so it could take another commit's for the release's.
-    fn copy_dependencies(&self) -> Result {
-        for (folder, prefix) in [("deps", "lib"), ("build", ""), (".fingerprint", "")] {
-            let wanted = entries(&builds::path(folder), |name| name.starts_with(prefix) && !name.contains("dolmen"));
-            let copy = self.artifacts().join(folder);
-            run::make_dir(&copy)?;
-            // A command line has a limited length.
-            for paths in wanted.chunks(500) {
-                run::run(Command::new("cp").arg("-a").args(paths).arg(&copy))?;
-            }
-        }
-        Ok(())
     }
 
     fn compile(&self) -> Result {
