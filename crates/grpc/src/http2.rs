@@ -16,6 +16,8 @@
 //! * After a [`TIME_SLICE`], the other connections of the thread get their turn.
 //! * A call is dropped with its stream, whichever side ended it.
 
+mod wakers;
+
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -24,7 +26,7 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
@@ -38,6 +40,7 @@ use slab::Slab;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
+use self::wakers::{CallWaker, Woken};
 use crate::body::{Body, Inbox, Next, RequestBody, StreamBody};
 use crate::frame;
 use crate::large_requests::{INITIAL_WINDOW, LargeRequests, Window};
@@ -141,42 +144,6 @@ enum Work {
     },
     /// The session has the complete response.
     Answered,
-}
-
-/// The calls that have been woken, by any thread.
-#[derive(Default)]
-struct Woken {
-    slots: Vec<usize>,
-    /// The waker of the connection's task, while it sleeps.
-    task: Option<Waker>,
-}
-
-/// Wakes the call in one slot.
-struct CallWaker {
-    slot: usize,
-    /// The slot is already in `woken`.
-    is_woken: AtomicBool,
-    woken: Arc<Mutex<Woken>>,
-}
-
-impl Wake for CallWaker {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        if self.is_woken.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let task = {
-            let mut woken = self.woken.lock();
-            woken.slots.push(self.slot);
-            woken.task.take()
-        };
-        if let Some(task) = task {
-            task.wake();
-        }
-    }
 }
 
 /// Pings a client that has been silent for `interval`.
@@ -404,8 +371,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
             self.calls.insert(Call { stream, inbox, window: Window::Initial(0), work, _open: self.permit.open() });
         self.session.accept(stream, slot);
         if slot == self.wakers.len() {
-            let waker = CallWaker { slot, is_woken: AtomicBool::new(false), woken: self.woken.clone() };
-            let waker = Arc::new(waker);
+            let waker = CallWaker::new(slot, self.woken.clone());
             self.wakers.push((waker.clone(), waker.into()));
         }
         if is_coming {
@@ -437,8 +403,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, H: Service> Connection<'a, S, H> {
         while let Some(slot) = self.turn.pop_front() {
             self.batch -= 1;
             let (waker, task) = &self.wakers[slot];
-            // Must precede the poll, so that a wake-up during the poll leads to another one.
-            waker.is_woken.store(false, Ordering::Release);
+            waker.before_poll();
             if let Some(call) = self.calls.get_mut(slot) {
                 poll_call(&mut self.session, &mut self.large, call, &mut Context::from_waker(task));
             }

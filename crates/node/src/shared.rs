@@ -1,6 +1,8 @@
 //! State of the node that other threads can read without asking it: atomics and replaceable values, never a lock held for
 //! long.
 
+mod raft_status;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -22,6 +24,7 @@ use dolmen_types::quorum::Voter;
 use dolmen_types::{ClusterId, Index, LeaseId, MemberId, Revision, Term};
 use parking_lot::{Mutex, RwLock};
 
+use self::raft_status::{PublishedRaftStatus, RaftStatus};
 use crate::chain_points::{ChainPoint, ChainPoints};
 use crate::disk_space::{Disk, DiskSpace, LogRetention};
 use crate::identity::first_id;
@@ -97,14 +100,9 @@ const SLOW_APPLIES: usize = 64;
 pub struct Shared {
     member_id: MemberId,
     cluster_id: ClusterId,
-    /// 0 if there is none.
-    leader: AtomicU64,
-    term: AtomicU64,
-    committed: AtomicU64,
-    applied: AtomicU64,
+    raft: PublishedRaftStatus,
     marked: AtomicU64,
     logged: AtomicU64,
-    learner: AtomicBool,
     role: Role,
     /// The peers whose process did not run Dolmen when it last connected.
     etcd_peers: RwLock<BTreeSet<MemberId>>,
@@ -178,13 +176,9 @@ impl Shared {
         Arc::new(Self {
             member_id,
             cluster_id,
-            leader: AtomicU64::new(0),
-            term: AtomicU64::new(0),
-            committed: AtomicU64::new(0),
-            applied: AtomicU64::new(0),
+            raft: PublishedRaftStatus::default(),
             marked: AtomicU64::new(0),
             logged: AtomicU64::new(0),
-            learner: AtomicBool::new(false),
             role,
             etcd_peers: RwLock::default(),
             lags: AtomicBool::new(false),
@@ -264,7 +258,7 @@ impl Shared {
 
     /// Whether this member is a read replica whose last own read has timed out.
     pub fn lags(&self) -> bool {
-        self.lags.load(Ordering::Relaxed) && self.learner.load(Ordering::Relaxed)
+        self.lags.load(Ordering::Relaxed) && self.raft.get().is_learner
     }
 
     pub(crate) fn set_lags(&self, lags: bool) {
@@ -284,7 +278,7 @@ impl Shared {
     pub(crate) fn set_stall(&self, stall: Option<Stall>, log_hangs: bool) {
         self.log_hangs.store(log_hangs, Ordering::Relaxed);
         *self.stall.lock() = stall;
-        let follows = self.leader.load(Ordering::Relaxed) != self.member_id.get();
+        let follows = self.raft.get().leader != self.member_id.get();
         self.cannot_follow.store(follows && stall.is_some_and(Stall::is_local), Ordering::Relaxed);
         self.metrics.stalled.set(u64::from(stall.is_some()));
     }
@@ -367,7 +361,7 @@ impl Shared {
     }
 
     pub(crate) fn applied(&self) -> Index {
-        Index::new(self.applied.load(Ordering::Relaxed))
+        Index::new(self.raft.get().applied)
     }
 
     pub(crate) fn set_status(
@@ -376,14 +370,16 @@ impl Shared {
         term: Term,
         committed: Index,
         applied: Index,
-        learner: bool,
+        is_learner: bool,
         pending: usize,
     ) {
-        self.term.store(term.get(), Ordering::Relaxed);
-        self.committed.store(committed.get(), Ordering::Relaxed);
-        self.applied.store(applied.get(), Ordering::Relaxed);
-        self.learner.store(learner, Ordering::Relaxed);
-        self.leader.store(leader.map_or(0, MemberId::get), Ordering::Release);
+        self.raft.set(RaftStatus {
+            leader: leader.map_or(0, MemberId::get),
+            term: term.get(),
+            committed: committed.get(),
+            applied: applied.get(),
+            is_learner,
+        });
         self.metrics.proposals_pending.set(pending as u64);
     }
 
@@ -510,14 +506,14 @@ impl Handle {
     /// The current state of this node.
     pub fn status(&self) -> Status {
         let shared = &self.shared;
-        let is_learner = shared.learner.load(Ordering::Relaxed);
+        let RaftStatus { leader, term, committed, applied, is_learner } = shared.raft.get();
         Status {
             member_id: shared.member_id,
             cluster_id: shared.cluster_id,
-            leader: MemberId::new(shared.leader.load(Ordering::Acquire)),
-            term: Term::new(shared.term.load(Ordering::Relaxed)),
-            committed: Index::new(shared.committed.load(Ordering::Relaxed)),
-            applied: Index::new(shared.applied.load(Ordering::Relaxed)),
+            leader: MemberId::new(leader),
+            term: Term::new(term),
+            committed: Index::new(committed),
+            applied: Index::new(applied),
             is_learner,
             is_read_replica: is_learner && shared.role.serves_as_learner(),
         }

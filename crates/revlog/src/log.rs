@@ -697,7 +697,7 @@ impl Log {
     pub(crate) fn publish_sizes(&self) {
         let sealing = self.sealing.as_ref().map_or(0, |sealing| sealing.end);
         let sum = self.garbage.total();
-        self.published.set_sizes(Sizes {
+        self.published.sizes.set(Sizes {
             total_bytes: self.sealed_bytes + sealing + self.active.end,
             live_bytes: sum.records - sum.dead,
             history_bytes: sum.dead - sum.gone,
@@ -708,7 +708,7 @@ impl Log {
             history_dropped: self.history.dropped(),
             table_bytes: self.tables.bytes(),
         });
-        self.published.set_backfill(self.backfilled, self.backfilling() as u64);
+        self.published.sizes.set_backfill(self.backfilled, self.backfilling() as u64);
     }
 
     /// Raft index of the last appended batch.
@@ -768,7 +768,7 @@ impl Log {
 
     /// The amount of data in the store.
     pub fn sizes(&self) -> Sizes {
-        self.published.sizes()
+        self.published.sizes.get()
     }
 
     /// Closes the log, after the results of all jobs were returned: records in the MANIFEST how far the active file is
