@@ -7,6 +7,7 @@ use crate::chart;
 use crate::completion;
 use crate::console;
 use crate::lint;
+use crate::loom;
 use crate::manual;
 use crate::plan::{self, BUILD, Background, Need, Stage};
 use crate::reference;
@@ -25,7 +26,7 @@ const SCRIPT: Need = Need::Program("script", "util-linux has it");
 /// Stages that slow down disks, judge how long an election takes or use fixed ports come before all of these.
 pub const BACKGROUND: &[Background] = &[
     // These only compute, and use the processor time that the others leave.
-    Background { stages: &["clippy", "features", "sim", "vet"], nice: 19 },
+    Background { stages: &["clippy", "features", "sim", "loom", "vet"], nice: 19 },
     // These mostly wait. They build no Go programs, whose files the other stages write.
     Background { stages: &["controllers", "uninstall", "every-kind", "runaway", "disasters"], nice: 0 },
 ];
@@ -186,6 +187,12 @@ pub const STAGES: &[Stage] = &[
         what: "the simulator: fixed seeds and seeds of the day",
         needs: &[Need::Build],
         run: simulate,
+    },
+    Stage {
+        name: "loom",
+        what: "what threads publish without a lock, in every order of memory",
+        needs: &[Need::Program("cargo-clippy", "run `rustup component add clippy`")],
+        run: loom::check,
     },
     Stage {
         name: "vet",

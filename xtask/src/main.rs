@@ -22,6 +22,7 @@ mod gate;
 mod imports;
 mod kube;
 mod lint;
+mod loom;
 mod manual;
 mod monitoring;
 mod mutate;

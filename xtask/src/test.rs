@@ -3,7 +3,7 @@
 use crate::builds::Packages;
 use crate::plan::{self, BUILD, Need, Stage};
 use crate::run::{self, Result};
-use crate::{builds, runner, tidy};
+use crate::{builds, loom, runner, tidy};
 
 pub const STAGES: &[Stage] = &[
     Stage {
@@ -37,5 +37,6 @@ fn format() -> Result {
     plan::all([
         run::run(&mut run::cargo(["fmt", "--all", "--check"])),
         run::run(&mut run::cargo(["fmt", "--check", "--manifest-path", "tools/codegen/Cargo.toml"])),
+        run::run(&mut run::cargo(["fmt", "--check", "--manifest-path", loom::MANIFEST])),
     ])
 }

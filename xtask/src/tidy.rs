@@ -285,9 +285,10 @@ fn arrows(root: &Path) -> Result<Vec<String>> {
         let entries = std::fs::read_dir(root.join(parent)).map_err(|error| error.to_string())?;
         folders.extend(entries.flatten().map(|entry| format!("{parent}/{}", entry.file_name().to_string_lossy())));
     }
-    // The fuzz targets may use any crate, `interop` is Go code, `console` is JavaScript, and `labs` are shell scripts.
+    // The fuzz targets and `loom` may use any crate, `interop` is Go, `console` is JavaScript, and `labs` are shell scripts.
     folders.retain(|folder| {
-        !["testing/console", "testing/fuzz", "testing/interop", "testing/labs"].contains(&folder.as_str())
+        !["testing/console", "testing/fuzz", "testing/interop", "testing/labs", "testing/loom"]
+            .contains(&folder.as_str())
     });
     for folder in &folders {
         let Some(one) = known.get(folder) else {

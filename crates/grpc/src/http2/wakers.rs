@@ -29,7 +29,8 @@ impl CallWaker {
 
     /// Must precede each poll of the call, so that a wake-up during the poll leads to another one.
     pub fn before_poll(&self) {
-        self.is_woken.store(false, Ordering::Release);
+        // A thread that found the flag set has added no wake-up. Only reading the flag shows this poll what it wrote.
+        self.is_woken.swap(false, Ordering::AcqRel);
     }
 }
 
