@@ -359,6 +359,18 @@ fn a_leader_without_a_quorum_steps_down() {
     assert_eq!((group.node(1).role(), group.node(1).leader_id()), (Role::Follower, 0));
 }
 
+/// Otherwise a member that has missed an election could ask for pre-votes in an old term forever.
+#[test]
+fn only_a_rejected_pre_vote_raises_the_term() {
+    for (reject, term) in [(false, 1), (true, 7)] {
+        let mut group = Group::new(&[1, 2, 3, 4, 5], &[], |config| config.pre_vote = true);
+        let node = group.node(1);
+        node.campaign().unwrap();
+        node.step(Message { reject, ..message(MsgPreVoteResp, 2, 1, 7) }).unwrap();
+        assert_eq!((node.term().get(), node.role() == Role::Follower), (term, reject));
+    }
+}
+
 #[test]
 fn heartbeat_contexts_are_echoed_unchanged() {
     let mut group = Group::led(|_| {});
