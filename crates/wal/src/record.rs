@@ -504,6 +504,14 @@ mod tests {
     }
 
     #[test]
+    fn a_frame_without_our_check_is_not_taken_for_our_own() {
+        for len in 1..=32_u64 {
+            let frame = [&len.to_le_bytes()[..], &[1; 64]].concat();
+            assert!(!may_be_own(&frame, 0), "{len} bytes");
+        }
+    }
+
+    #[test]
     fn every_kind_reads_back() {
         let state = HardState { term: u64::MAX, vote: 0, commit: 3 };
         let bytes = placed(&one(|e| e.hard_state(&state)));
