@@ -419,4 +419,18 @@ mod tests {
             assert_eq!(rows.search(slots[slots.len() - 1].rev()), slots.len() - 1);
         }
     }
+
+    #[test]
+    fn dense_revisions_are_found_in_a_few_steps() {
+        let revisions: Vec<Revision> = (2..100_000).map(|main| Revision::new(main, 0)).collect();
+        for at in (1..revisions.len()).step_by(997) {
+            let steps = std::cell::Cell::new(0);
+            let rev_of = |rev: &Revision| {
+                steps.set(steps.get() + 1);
+                *rev
+            };
+            assert_eq!(search(&revisions, rev_of, revisions[at]), at);
+            assert!(steps.get() <= 8, "{} steps to position {at}", steps.get());
+        }
+    }
 }

@@ -474,6 +474,43 @@ fn public_types_can_be_sent_between_threads() {
 }
 
 #[test]
+fn a_read_that_may_not_wait_refuses_a_sealed_record_that_is_only_on_disk() {
+    use dolmen_env::{OpenMode, RealDisk};
+
+    let root = std::env::temp_dir().join(format!("dolmen-revlog-cold-{}", std::process::id()));
+    let _ = RealDisk.remove_dir_all(&root);
+    // Far larger than what the kernel reads around the header and the footer.
+    let options = Options { segment_bytes: 32 << 20, ..Options::default() };
+    let open = || Log::open(Arc::new(RealDisk), &root, options.clone()).unwrap().0;
+    let mut log = open();
+    for main in 2..400 {
+        log.append(batch(main as u64, vec![put(main, 0, "k", &[main as u8; 100_000])]));
+        settle(&mut log, Mono(0), Hint::Normal);
+    }
+    sync(&mut log, Mono(0));
+    drop(log);
+
+    let log = open();
+    let mut is_evicted = false;
+    for name in RealDisk.read_dir(&root).unwrap() {
+        let file = RealDisk.open(&root.join(name), OpenMode::Read).unwrap();
+        file.drop_cache();
+        let len = file.len().unwrap();
+        is_evicted |= len >= options.segment_bytes && !file.map(len).unwrap().is_resident(0..16 << 20);
+    }
+    let reader = log.reader();
+    let cold = (2..300).map(rev).find(|rev| matches!(reader.read(*rev, false), Err(Error::Cold(_))));
+    // A file system in memory keeps all pages.
+    assert!(cold.is_some() || !is_evicted);
+    if let Some(cold) = cold {
+        let payload = reader.read(cold, true).unwrap().expect("a record");
+        assert_eq!(reader.read(cold, false).unwrap(), Some(payload));
+    }
+    drop((reader, log));
+    RealDisk.remove_dir_all(&root).unwrap();
+}
+
+#[test]
 fn the_real_disk_works_the_same() {
     let root = std::env::temp_dir().join(format!("dolmen-revlog-{}", std::process::id()));
     let _ = dolmen_env::RealDisk.remove_dir_all(&root);

@@ -9,4 +9,5 @@ mod crash;
 mod damage;
 mod format;
 mod lookup;
+mod remains;
 mod tables;
