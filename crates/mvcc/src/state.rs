@@ -499,4 +499,26 @@ mod tests {
         assert_eq!(state.at(Revision::end_of(9)).map(|found| found.version), Some(5));
         assert!(matches!(state, State::Few { .. }));
     }
+
+    #[test]
+    fn a_replayed_record_may_skip_versions_or_a_deletion_of_a_key_with_many_revisions() {
+        for (create, version) in [(3, 9), (7, 4), (7, 1)] {
+            let mut state = State::first(put(3), 3, 1);
+            state.put(put(4));
+            state.put(put(5));
+            state.replay(put(20), create, version);
+            let at = |main| state.at(Revision::end_of(main)).map(|found| (found.create, found.version));
+            assert_eq!([at(19), at(20)], [Some((3, 3)), Some((create, version))]);
+        }
+    }
+
+    #[test]
+    fn only_a_key_with_many_revisions_uses_the_heap() {
+        let mut state = State::first(put(1), 1, 1);
+        assert_eq!(state.heap_bytes(), 0);
+        for main in 2..=100 {
+            state.put(put(main));
+        }
+        assert!(state.heap_bytes() >= 100 * size_of::<Slot>());
+    }
 }

@@ -9,7 +9,7 @@ use common::{open, run_jobs, small_options};
 use dolmen_bolt::MemorySource;
 use dolmen_env::SimDisk;
 use dolmen_mvcc::{
-    Budget, CompactError, CompactionHash, KeyValueRef, RangeError, RangeOptions, ReadTxn, Reader, Restore,
+    Budget, CompactError, CompactionHash, KeyValueRef, Missed, RangeError, RangeOptions, ReadTxn, Reader, Restore,
     RestoreError, Restored, SnapshotSource, SortOrder, SortTarget, Standing, Store, hash_all, restore_from,
 };
 use dolmen_revlog::Hint;
@@ -394,4 +394,42 @@ fn a_read_in_turns_stays_at_its_revision_whatever_happens_in_between() {
         put(&mut store, "key00000x", "again");
         commit(&mut store);
     }
+}
+
+#[test]
+fn only_the_revisions_between_two_known_states_are_missed() {
+    let (mut store, _) = open(&SimDisk::new(1), small_options());
+    let (first, second) = (Missed { after: 2, before: 5 }, Missed { after: 5, before: 7 });
+    store.set_missed(vec![first, second]);
+    let found = [2, 3, 4, 5, 6, 7].map(|revision| store.reader().missed_at(revision));
+    assert_eq!(found, [None, Some(first), Some(first), None, Some(second), None]);
+}
+
+#[test]
+fn the_damaged_records_of_a_segment_are_listed() {
+    use dolmen_env::Disk as _;
+
+    let disk = SimDisk::new(1);
+    let (mut store, _) = open(&disk, small_options());
+    let mut now = 0;
+    for n in 2..200 {
+        put(&mut store, "a", &format!("the value of revision {n}."));
+        store.commit(Index::new(n), Term::new(1), Vec::new());
+        run_jobs(&mut store, &mut now, Hint::Sync);
+    }
+    let (first, second) = (Revision::new(3, 0), Revision::new(5, 0));
+    assert_eq!(store.reader().damaged_in_segment(first), []);
+    drop(store);
+
+    let dir = std::path::Path::new(common::DIR);
+    for path in disk.read_dir(dir).expect("a directory").iter().map(|name| dir.join(name)) {
+        let bytes = disk.read(&path).expect("a file");
+        for value in [b"revision 3.", b"revision 5."] {
+            if let Some(at) = bytes.windows(value.len()).position(|window| window == value) {
+                disk.flip_bit(&path, at as u64 * 8).expect("a file");
+            }
+        }
+    }
+    let (store, _) = open(&disk, small_options());
+    assert_eq!(store.reader().damaged_in_segment(first), [first, second]);
 }
