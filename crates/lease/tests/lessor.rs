@@ -221,6 +221,19 @@ fn a_burst_is_spread_over_the_revoke_rate() {
 }
 
 #[test]
+fn a_burst_is_spread_although_another_lease_expires_long_before_it() {
+    let mut lessor = lessor();
+    lessor.grant(lease(9999), 5, at(0)).expect("granted");
+    for id in 1..=3000 {
+        lessor.grant(lease(id), 600, at(0)).expect("granted");
+    }
+    lessor.promote(at(0), NONE);
+    let remaining = |id| lessor.remaining(lease(id), at(0)).expect("a primary knows");
+    assert_eq!(remaining(9999), Duration::from_secs(5));
+    assert_eq!((1..=3000).filter(|id| remaining(*id) <= Duration::from_secs(601)).count(), 750);
+}
+
+#[test]
 fn lists_are_ordered_by_expiry() {
     let mut lessor = primary();
     for (id, ttl) in [(1, 30), (2, 10), (3, 20), (-4, 10)] {
