@@ -271,3 +271,34 @@ fn scripts_answer_as_written() {
         })
     });
 }
+
+#[test]
+fn a_user_has_the_password_of_the_last_entry_whether_that_is_hashed_or_plain() {
+    let hashed = |password| dolmen_auth::hash_password(password, 4).expect("short enough");
+    let mut world = World::new();
+    for command in ["user add root", "role add root", "user grant root root", "enable", "as root"] {
+        world.run(command);
+    }
+    let name = || String::from("alice");
+    let add = pb::AuthUserAddRequest { name: name(), hashed_password: hashed("first"), ..Default::default() };
+    let change = |password: &str, hashed_password| {
+        Change::UserChangePassword(pb::AuthUserChangePasswordRequest {
+            name: name(),
+            password: password.into(),
+            hashed_password,
+        })
+    };
+    let passwords = ["", "first", "second", "third", "fourth"];
+    for (entry, expected) in [
+        (Change::UserAdd(add), "first"),
+        (change("", hashed("second")), "second"),
+        // As etcd wrote it before 3.5.
+        (change("third", String::new()), "third"),
+        (change("third", hashed("fourth")), "fourth"),
+    ] {
+        world.run("as root");
+        assert!(world.change(entry).starts_with("ok"));
+        let stored = world.auth.password_of("alice").expect("a password");
+        assert_eq!(passwords.iter().filter(|password| stored.is(password)).collect::<Vec<_>>(), [&expected]);
+    }
+}
