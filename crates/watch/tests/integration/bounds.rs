@@ -330,3 +330,29 @@ fn connections_that_are_not_read_leave_room_for_all_others() {
         }
     }
 }
+
+#[test]
+fn a_drain_takes_few_large_responses() {
+    let mut store = Store::default();
+    let mut hub = Hub::new(Config::default(), 1);
+    let outbox = open(&mut hub, 0);
+    for _ in 0..10 {
+        hub.create(StreamId(0), single("k"), 1, -1);
+    }
+    read(&mut hub, 0, &outbox);
+    hub.notify(store.commit(vec![put("k", 100 << 10)]));
+    settle(&mut hub, &store).expect("readable");
+    assert_eq!([(); 5].map(|()| read_some(&mut hub, 0, &outbox, 64).0), [3, 3, 3, 1, 0]);
+}
+
+#[test]
+fn a_request_waits_until_its_reply_is_drained() {
+    let mut hub = Hub::new(Config::default(), 1);
+    let outbox = open(&mut hub, 0);
+    (0..3).for_each(|_| outbox.ask());
+    assert_eq!(outbox.waiting(), 3);
+    hub.create(StreamId(0), single("k"), 1, -1);
+    assert_eq!(outbox.waiting(), 3);
+    assert_eq!(read_some(&mut hub, 0, &outbox, 64), (1, 0));
+    assert_eq!(outbox.waiting(), 2);
+}
