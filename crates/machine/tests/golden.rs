@@ -583,3 +583,36 @@ fn scripts_answer_as_written() {
         now
     });
 }
+
+#[test]
+fn superseded_records_are_forgotten_only_after_their_time() {
+    const MINUTE: u64 = 60_000;
+    let log = dolmen_revlog::Options { segment_bytes: 2048, history_bytes: 1 << 20, ..Default::default() };
+    let config = Config { log, history_keep_millis: 20 * MINUTE, ..Config::default() };
+    let mut machine = Machine::open(Arc::new(SimDisk::new(1)), Path::new("/store"), config).expect("the store opens");
+    let run_jobs = |machine: &mut Machine, minute: u64| {
+        machine.commit();
+        let log = machine.store_mut().log();
+        while let Some(job) = log.next_job(Mono::from_millis(minute * MINUTE), Hint::Sync) {
+            log.finish_job(job.run().expect("the disk is healthy"));
+        }
+    };
+    // Revision N is made and compacted in minute N.
+    for minute in 2..=60 {
+        let put = Some(put(&[&format!("k={}", "x".repeat(500))]));
+        let compaction = Some(CompactionRequest { revision: minute as i64, physical: false });
+        let at = InternalRaftRequest { time: minute * MINUTE, ..Default::default() };
+        for request in [InternalRaftRequest { put, ..at.clone() }, InternalRaftRequest { compaction, ..at }] {
+            let data = request.encode_to_vec().into();
+            let entry = Entry { index: machine.applied().get() + 1, term: 1, data, ..Entry::default() };
+            machine.apply(&entry, Mono(0)).expect("applied");
+        }
+        run_jobs(&mut machine, minute);
+        while machine.store_mut().compact_step(100) {}
+    }
+    let floor = |machine: &Machine| machine.store().log_ref().history_floor();
+    assert!(floor(&machine) <= 2);
+    machine.forget_history(60 * MINUTE);
+    (61..70).for_each(|minute| run_jobs(&mut machine, minute));
+    assert!((30..=40).contains(&floor(&machine)), "{}", floor(&machine));
+}

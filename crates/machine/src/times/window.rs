@@ -90,3 +90,16 @@ fn overlapping(periods: &[Period], (from, to): Period) -> Range<usize> {
 fn first_time(row: &[Mark]) -> u64 {
     row.iter().find(|mark| mark.1 != 0).map_or(0, |mark| mark.1)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_overlap_if_they_share_an_end() {
+        let periods = [(10, 20), (30, 40), (50, 60)];
+        assert_eq!(overlapping(&periods, (20, 50)), 0..3);
+        assert_eq!(overlapping(&periods, (21, 49)), 1..2);
+        assert!(overlapping(&periods, (21, 29)).is_empty());
+    }
+}
