@@ -135,8 +135,8 @@ mod tests {
             inbox.take(&mut taken, &no_streams(), Mono(0), DeferrableInputs::default());
             Vec::from(taken)
         };
-        inbox.extend([proposal(MAX_BYTES - 1), proposal(2), append(), Input::Hashed(3)]);
-        assert!(matches!(take()[..], [Input::Submit(_), Input::Overflow(_), Input::Hashed(3)]));
+        inbox.extend([proposal(MAX_BYTES - 1), proposal(2), append(), proposal(1), Input::Hashed(3)]);
+        assert!(matches!(take()[..], [Input::Submit(_), Input::Overflow(_), Input::Submit(_), Input::Hashed(3)]));
         inbox.extend([proposal(2), append()]);
         assert!(matches!(take()[..], [Input::Submit(_), Input::Peer(_)]));
     }

@@ -22,8 +22,8 @@ use dolmen_env::{Disk, Mono, SimDisk};
 use dolmen_mvcc::{RangeError, RangeOptions};
 use dolmen_node::wal_steps::append_all;
 use dolmen_node::{
-    Bootstrap, Config, DiskSpace, Input, Layout, Node, ProposeKind, Reply, ReplyAddress, Request, RequestError,
-    Response, Started, StopReason, Submission,
+    Bootstrap, Config, DiskSpace, Input, Layout, Node, PeerAddress, ProposeKind, Reply, ReplyAddress, Request,
+    RequestError, Response, Started, StopReason, Submission,
 };
 use dolmen_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use dolmen_proto::etcdserverpb::request_op::Request as Op;
@@ -35,7 +35,7 @@ use dolmen_proto::raftpb::{
     ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType, Snapshot, SnapshotMetadata,
 };
 use dolmen_raft::Storage as _;
-use dolmen_types::{KeyRange, LeaseId, Revision, Term};
+use dolmen_types::{KeyRange, LeaseId, MemberId, Revision, Term};
 use dolmen_wal::Wal;
 use dolmen_watch::{CreateRequest, Limits, Outbox, StreamId};
 use prost::Message as _;
@@ -107,6 +107,8 @@ struct Group {
     next_slot: u64,
     /// Snapshots that were sent, all of them lost.
     snapshots: usize,
+    /// What each member last told its transport: the members to connect to, and those to refuse.
+    peers: BTreeMap<u64, (Vec<PeerAddress>, Vec<MemberId>)>,
     /// Members whose log's disk hangs, and their pending jobs.
     hanging: BTreeMap<u64, Vec<dolmen_node::WalJob>>,
     /// Members whose store's disk hangs, and their pending jobs.
@@ -132,6 +134,7 @@ impl Group {
             replies: BTreeMap::new(),
             next_slot: 0,
             snapshots: 0,
+            peers: BTreeMap::new(),
             hanging: BTreeMap::new(),
             hanging_stores: BTreeMap::new(),
             slow: BTreeMap::new(),
@@ -188,6 +191,7 @@ impl Group {
             idle &= effects.messages.is_empty() && jobs.is_empty() && store.is_empty() && !effects.busy;
             idle &= effects.log_reads.is_empty();
             self.snapshots += effects.snapshots.len();
+            self.peers.extend(effects.peers.map(|peers| (*id, peers)));
             if let Some(job) = effects.history {
                 idle = false;
                 member.node.step(Mono(self.now), Input::Scanned(job.run()));

@@ -345,3 +345,37 @@ fn a_member_stops_under_load() {
     }
     assert!(matches!(group.stopped[&first], StopReason::Asked));
 }
+
+#[test]
+fn a_member_answers_no_pre_vote_in_the_turn_in_which_it_has_voted() {
+    let mut group = Group::new();
+    group.settle();
+    let answers = Rc::new(Cell::new(0));
+    let counted = answers.clone();
+    group.lose = Box::new(move |message| {
+        counted.set(counted.get() + usize::from(message.r#type == MessageType::MsgPreVoteResp as i32));
+        true
+    });
+    let ask = |group: &mut Group, kind: MessageType, from, term| {
+        let request = Message { r#type: kind as i32, from, to: 1, term, log_term: 4, index: 100, ..Message::default() };
+        group.members.get_mut(&1).unwrap().node.step(Mono(group.now), Input::Peer(request));
+    };
+    ask(&mut group, MessageType::MsgVote, 2, 5);
+    ask(&mut group, MessageType::MsgPreVote, 3, 6);
+    group.settle();
+    assert_eq!(answers.get(), 0);
+    ask(&mut group, MessageType::MsgPreVote, 3, 6);
+    group.settle();
+    assert_eq!(answers.get(), 1, "the vote is durable now");
+}
+
+#[test]
+fn a_leader_wakes_up_for_the_answer_of_a_follower_that_it_probes() {
+    let (mut group, leader, [follower, _]) = super::slow_disks::settled(&|_| {});
+    let (now, node) = (Mono(group.now), &mut group.members.get_mut(&leader).unwrap().node);
+    let kind = MessageType::MsgHeartbeatResp;
+    let answer = Input::Peer(Message { r#type: kind as i32, from: follower, to: leader, ..Message::default() });
+    assert!(node.advance(now).deferrable.covers(&answer));
+    node.step(now, Input::Unreachable(id_of(follower)));
+    assert!(!node.advance(now).deferrable.covers(&answer));
+}

@@ -241,3 +241,19 @@ fn a_rescue_jumps_once_wherever_its_start_is_interrupted() {
         }
     }
 }
+
+#[test]
+fn a_removed_member_stays_connected_for_a_second_and_is_then_refused() {
+    let (mut group, leader, [removed, other]) = super::slow_disks::settled(&|_| {});
+    let request = change(&group, leader, ConfChangeType::ConfChangeRemoveNode, removed);
+    let slot = group.submit(leader, request);
+    let peers = |group: &Group| {
+        let (connected, refused) = &group.peers[&leader];
+        (connected.iter().map(|peer| peer.id.get()).collect::<Vec<_>>(), refused.clone())
+    };
+    group.wait(9);
+    assert!(!members_of(group.replies.get(&slot)).contains(&removed));
+    assert_eq!(peers(&group), (vec![other, removed], Vec::new()));
+    group.wait(2);
+    assert_eq!(peers(&group), (vec![other], vec![id_of(removed)]));
+}

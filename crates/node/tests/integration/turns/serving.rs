@@ -74,3 +74,32 @@ fn changes_of_the_leader_are_logged_with_their_reasons_and_writes_are_not() {
         assert!(logged.contains(&expected), "{expected:?} in {logged}");
     }
 }
+
+#[test]
+fn a_client_shadow_that_halts_fails_the_reads_that_wait_for_etcd() {
+    let mut group = Group::with(&|config| config.role = dolmen_node::Role::ClientShadow);
+    group.elect(&[1, 2, 3]);
+    group.submit(1, Request::ConfirmReads { is_confirmed: true });
+    let reads = [(); 2].map(|()| group.submit(1, Request::ReadIndex));
+    assert!(reads.iter().all(|read| !group.replies.contains_key(read)));
+    group.members.get_mut(&1).unwrap().node.step(Mono(group.now), Input::Halt);
+    group.settle();
+    for read in reads {
+        assert!(matches!(group.replies.get(&read), Some(Reply::ReadReady(Err(RequestError::Stopped)))));
+    }
+}
+
+#[test]
+fn reads_for_previous_values_are_counted() {
+    let (mut group, leader, _) = settled(&|_| {});
+    group.put(leader, "k", "v");
+    assert_eq!(group.handle(leader).ranges(), 0);
+    let delete = |key: &'static str, prev_kv| {
+        let delete = DeleteRangeRequest { key: key.into(), prev_kv, ..DeleteRangeRequest::default() };
+        RequestOp { request: Some(Op::RequestDeleteRange(delete)) }
+    };
+    let success = vec![delete("k", true), delete("l", false), delete("m", true)];
+    let txn = Some(TxnRequest { success, ..TxnRequest::default() });
+    group.propose(leader, InternalRaftRequest { txn, ..InternalRaftRequest::default() });
+    assert_eq!(group.handle(leader).ranges(), 2);
+}

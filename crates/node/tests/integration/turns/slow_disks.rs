@@ -1,7 +1,6 @@
 //! Members that are ahead of their logs, leaders that hand over by themselves, and stalled writes.
 
-use dolmen_node::{PeerAddress, PeerSender, Stall};
-use dolmen_types::MemberId;
+use dolmen_node::{PeerSender, Stall};
 
 use super::*;
 
