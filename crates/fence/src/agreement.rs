@@ -254,4 +254,25 @@ mod tests {
         assert_eq!(judged(3, 1, &[(2, 2), (3, 3)]), Some(Outcome::Split(named([2, 3]))));
         assert_eq!(judged(5, 8, &[(2, 7), (3, 7), (4, 8)]), Some(Outcome::Split(named([2, 3]))));
     }
+
+    #[test]
+    fn a_difference_counts_once_it_repeats_and_agreement_once_no_subject_differs() {
+        let (same, outvoted, split) = (Outcome::Same(2), Outcome::Outvoted(named([2, 3])), Outcome::Split(named([2])));
+        let mut findings = Findings::default();
+        for (step, (subject, outcome, is_acted_on)) in [
+            (Subject::Entries, &same, true),
+            (Subject::Keys, &outvoted, false),
+            (Subject::Keys, &split, false),
+            (Subject::Entries, &same, false),
+            (Subject::Keys, &split, true),
+            (Subject::Keys, &split, false),
+            (Subject::Entries, &same, false),
+            (Subject::Keys, &same, true),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            assert_eq!(findings.note(subject, outcome.clone()), is_acted_on.then(|| outcome.clone()), "step {step}");
+        }
+    }
 }
