@@ -1,6 +1,6 @@
 #!/bin/busybox sh
 # shellcheck shell=dash
-# Process 1 of the virtual machine, until Debian's systemd on its disk takes over. The files of /payload go to /root.
+# Process 1 of the virtual machine, until Debian's systemd on its disk takes over. The files of /payload go to /srv.
 set -e
 /bin/busybox --install -s /bin
 export PATH=/bin
@@ -13,5 +13,5 @@ until [ -e /dev/vda ]; do
     sleep 0.1
 done
 mount -t ext4 /dev/vda /debian
-cp /payload/* /debian/root
+cp /payload/* /debian/srv
 exec switch_root /debian /lib/systemd/systemd

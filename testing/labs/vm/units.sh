@@ -6,7 +6,7 @@ if ! grep -qw dolmen_vm=1 /proc/cmdline; then
     exit 1
 fi
 exec &>/dev/console
-cd /root || exit
+cd /srv || exit
 
 GROUP=/sys/fs/cgroup/system.slice/dolmen.service
 

@@ -10,7 +10,7 @@ use crate::run::{self, Result, Scratch};
 /// The last line of `testing/labs/vm/units.sh`.
 const FINISHED: &str = "all checks have run";
 
-const PARAMETERS: &str = "systemd.run=/root/units.sh systemd.hostname=m1 systemd.show_status=no \
+const PARAMETERS: &str = "systemd.run=/srv/units.sh systemd.hostname=m1 systemd.show_status=no \
                           systemd.run_success_action=reboot-immediate systemd.run_failure_action=reboot-immediate";
 
 pub fn run(server: &Path) -> Result {
