@@ -630,3 +630,26 @@ fn the_next_segment_is_reserved_apart_from_the_log() {
     wal.preallocator().run().unwrap();
     assert_eq!((wal.disk_bytes(), wal.segments()), (2 * one, 1));
 }
+
+/// A first start may be repeated on a founding log, which would lose whatever a member has promised since.
+#[test]
+fn a_log_is_founding_until_it_holds_anything_of_a_later_term() {
+    let is_founding_after = |change: &dyn Fn(&mut Wal) -> Result<(), WalError>| {
+        let disk = new_disk(1);
+        let mut wal = create(&disk);
+        wal.append(Some(&state(1, 0, 3)), &entries(1, 3, 1, 10)).unwrap();
+        change(&mut wal).unwrap();
+        wal.sync().unwrap();
+        Wal::is_founding(&disk, dir()).unwrap()
+    };
+    assert!(is_founding_after(&|_| Ok(())));
+    assert!(is_founding_after(&|wal| wal.append_snapshot(&snapshot(3, 1))));
+    assert!(is_founding_after(&|wal| wal.append(Some(&state(2, dolmen_wal::FOUNDING_VOTE, 3)), &[])));
+    assert!(!is_founding_after(&|wal| wal.append(Some(&state(2, 7, 3)), &[])));
+    assert!(!is_founding_after(&|wal| wal.append(None, &entries(4, 4, 2, 10))));
+    assert!(!is_founding_after(&|wal| wal.append_snapshot(&snapshot(9, 2))));
+    let fill_segments = |wal: &mut Wal| {
+        (4..200).try_for_each(|index| wal.append(None, &entries(index, index, 1, 100)).and_then(|()| wal.sync()))
+    };
+    assert!(!is_founding_after(&fill_segments));
+}
