@@ -584,6 +584,21 @@ fn a_membership_change_that_cannot_be_applied_is_an_error() {
 }
 
 #[test]
+fn a_promoted_learner_keeps_its_progress_and_counts_as_a_voter() {
+    let mut group = Group::new(&[1, 2], &[3], |_| {});
+    group.node(1).campaign().unwrap();
+    group.settle();
+    let of_third = |node: &RawNode<MemoryStorage>| {
+        let (_, progress) = node.progress().find(|(id, _)| *id == 3).unwrap();
+        (progress.matched.get(), progress.is_learner)
+    };
+    let node = group.node(1);
+    assert_eq!(of_third(node), (3, true));
+    node.set_conf_state(&ConfState { voters: vec![1, 2, 3], ..ConfState::default() }).unwrap();
+    assert_eq!(of_third(node), (3, false));
+}
+
+#[test]
 fn a_restart_continues_from_what_is_stored() {
     let mut group = Group::led(|_| {});
     group.node(1).propose(Bytes::from_static(b"x")).unwrap();
