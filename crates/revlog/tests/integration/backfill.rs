@@ -229,3 +229,16 @@ fn a_crash_anywhere_leaves_all_of_it_or_nothing() {
     }
     assert!(whole > 10 && partial > 100, "{whole} and {partial}");
 }
+
+#[test]
+fn a_record_that_belongs_into_the_growing_file_is_written_without_further_appends() {
+    let (mut log, _) = Log::open(Arc::new(SimDisk::new(1)), &dir(), options()).unwrap();
+    log.append(batch(1, vec![put(10, 0, "a", b"stays")]));
+    log.append(Batch { compact: Some(12), ..batch(2, vec![put(12, 0, "b", b"new")]) });
+    live(&mut log, Mono(0), Mono::from_millis(60_000)).unwrap();
+    log.begin_backfill();
+    log.backfill(vec![put(11, 0, "b", b"old")]);
+    assert_eq!(log.reader().backfill(), (1, 1));
+    live(&mut log, Mono::from_millis(60_000), Mono::from_millis(120_000)).unwrap();
+    assert_eq!(log.reader().backfill(), (1, 0));
+}

@@ -611,3 +611,17 @@ fn a_slow_sync_covers_more_bytes() {
     };
     assert_eq!([1, 40, 1000].map(syncs), [12, 4, 2]);
 }
+
+#[test]
+fn a_store_that_ends_within_its_growing_file_keeps_the_records_up_to_there() {
+    let disk = SimDisk::new(1);
+    let mut log = open(&disk, Options::default());
+    for main in 2..=6 {
+        log.append(batch(main as u64, vec![put(main, 0, "a", b"1"), put(main, 1, "b", b"2")]));
+    }
+    sync(&mut log, Mono(0));
+    log.end_at(4, &[]).unwrap();
+    let (log, recovered) = Log::open(Arc::new(disk), &dir(), Options::default()).unwrap();
+    assert_eq!(recovered.records.map(|meta| meta.unwrap().rev.main).collect::<Vec<_>>(), [2, 2, 3, 3, 4, 4]);
+    assert_eq!(log.reader().get(Revision::new(4, 1)).unwrap(), Some(common::key_value(b"b", b"2")));
+}

@@ -171,6 +171,19 @@ fn what_does_not_shrink_is_not_written_again_even_after_a_start() {
 }
 
 #[test]
+fn what_shrinks_only_a_little_is_not_written_again() {
+    let mostly_random = |main: i64| {
+        let mut rng = Rng::new(main as u64);
+        let value = [&[(); 200].map(|()| rng.next_u64() as u8)[..], &[0; 40]].concat();
+        put(main, 0, &format!("key/{}", main % 7), &value)
+    };
+    let (disk, mut log) = compacted(options(), mostly_random);
+    let files = segments(&disk);
+    finish(&mut log);
+    assert_eq!(segments(&disk), files);
+}
+
+#[test]
 fn reclaim_keeps_the_rest_of_a_segment_compressed() {
     let (disk, mut log) = compressed();
     let (before, files) = (log.sizes(), compressed_files(&disk));

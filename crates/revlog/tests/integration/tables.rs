@@ -190,3 +190,11 @@ fn a_crash_while_old_checkpoints_are_reclaimed_loses_nothing() {
         assert!(disk.used_bytes() < 2 * tables.bytes(), "call {calls}: {:?}", segments(&disk));
     }
 }
+
+#[test]
+fn a_table_is_found_by_the_name_of_its_bucket() {
+    for table in Table::ALL {
+        assert_eq!(Table::from_name(table.name().as_bytes()), Some(table));
+    }
+    assert_eq!(Table::from_name(b"key"), None);
+}
