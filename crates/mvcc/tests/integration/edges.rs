@@ -433,3 +433,23 @@ fn the_damaged_records_of_a_segment_are_listed() {
     let (store, _) = open(&disk, small_options());
     assert_eq!(store.reader().damaged_in_segment(first), [first, second]);
 }
+
+#[test]
+fn a_copy_is_complete_once_it_has_reached_the_end_of_what_it_missed() {
+    let (mut store, _) = open(&SimDisk::new(1), small_options());
+    assert!(!store.reader().is_complete_copy(), "it is no copy");
+    store.set_missed(vec![Missed { after: 0, before: 5 }]);
+    store.skip_to(4);
+    assert!(!store.reader().is_complete_copy());
+    store.skip_to(5);
+    assert!(store.reader().is_complete_copy());
+}
+
+#[test]
+fn a_reader_sees_a_compaction() {
+    let (mut store, _) = open(&SimDisk::new(1), small_options());
+    let revision = put(&mut store, "a", "1");
+    assert_eq!(store.reader().compact_revision(), None);
+    store.compact(revision).expect("not compacted yet");
+    assert_eq!(store.reader().compact_revision(), Some(revision));
+}

@@ -292,3 +292,41 @@ fn a_stored_sample_opens_with_its_gaps() {
     assert_eq!((reader.history_floor(), reader.revision()), (1, 203));
     assert!((1..=203).map(|at| check(&reader, &model, at, 203)).sum::<usize>() > 100);
 }
+
+#[test]
+fn a_past_state_counts_its_keys() {
+    let mut world = World::new(1);
+    ["a", "b", "c", "d"].into_iter().for_each(|key| world.change(key, Some(1)));
+    world.change("a", None);
+    world.compact();
+    for (at, keys) in [(3, 2), (5, 4), (6, 3)] {
+        let mut state = world.store.reader().past_state(all(), at).expect("within the history");
+        while !state.turn().expect("readable") {}
+        assert_eq!(state.keys(), keys, "at {at}");
+    }
+}
+
+#[test]
+fn an_event_that_outlives_the_dropped_ones_stays_in_the_past() {
+    let (dropped, kept) = ("/registry/events/shop/dropped", "/registry/events/shop/kept");
+    let mut world = World::new(1);
+    for (key, len) in [(kept, Some(10)), (dropped, Some(10)), ("other", Some(10)), (dropped, None)] {
+        world.change(key, len);
+    }
+    for _ in 0..50 {
+        world.change("other", Some(1000));
+        world.commit();
+    }
+    world.compact();
+    let (mut routine, mut chosen) = (world.store.reader().thinning(world.store.revision(), 0).routine(), Vec::new());
+    while !routine.choose(&mut chosen).expect("readable") {}
+    drop(routine);
+    world.store.log().drop_routine_history(&chosen);
+    world.commit();
+    assert!(world.store.log_ref().routine_to() > 4);
+
+    world.change(kept, None);
+    world.commit();
+    let (keys, _) = state(&world.store.reader(), 4);
+    assert_eq!(keys.get(kept.as_bytes()), Some(&2));
+}
