@@ -234,6 +234,19 @@ fn a_burst_is_spread_although_another_lease_expires_long_before_it() {
 }
 
 #[test]
+fn fewer_leases_than_the_revoke_rate_are_not_spread() {
+    let rate = Config::default().revoke_rate as i64;
+    for (count, is_spread) in [(rate - 1, false), (rate, true)] {
+        let mut lessor = lessor();
+        for id in 1..=count {
+            lessor.grant(lease(id), 30, at(0)).expect("granted");
+        }
+        lessor.promote(at(0), NONE);
+        assert_eq!(lessor.remaining(lease(count), at(0)) > Some(Duration::from_secs(30)), is_spread);
+    }
+}
+
+#[test]
 fn lists_are_ordered_by_expiry() {
     let mut lessor = primary();
     for (id, ttl) in [(1, 30), (2, 10), (3, 20), (-4, 10)] {
