@@ -419,4 +419,22 @@ pub(crate) mod tests {
         assert_eq!(depth(7), 500);
         assert!((0..20).filter(|seed| *seed != 7).all(|seed| depth(seed) < 50));
     }
+
+    #[test]
+    fn removals_keep_higher_priorities_above_lower_ones() {
+        let mut index = Index::new(1);
+        let ranges = (0..1000u32).map(|n| KeyRange::From(Bytes::copy_from_slice(&n.to_be_bytes())));
+        let placed: Vec<(Place, KeyRange)> = ranges.map(|range| (index.insert(&range, 1), range)).collect();
+        for (place, range) in placed.into_iter().step_by(2) {
+            index.remove(&range, place);
+        }
+        let mut open = vec![(index.ranges.root, u64::MAX)];
+        while let Some((at, above)) = open.pop() {
+            if at != NONE {
+                let node = index.ranges.node(at);
+                assert!(node.priority <= above);
+                open.extend([(node.left, node.priority), (node.right, node.priority)]);
+            }
+        }
+    }
 }

@@ -504,3 +504,16 @@ impl Drop for Outbox {
         self.abandon();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_takes_one_response_of_any_size_and_then_only_what_fits() {
+        let connection = Connection::default();
+        assert!(!connection.refuses(500, 100, StreamId(1)));
+        connection.add(60);
+        assert_eq!([40, 41].map(|bytes| connection.refuses(bytes, 100, StreamId(1))), [false, true]);
+    }
+}

@@ -356,3 +356,21 @@ fn a_request_waits_until_its_reply_is_drained() {
     assert_eq!(read_some(&mut hub, 0, &outbox, 64), (1, 0));
     assert_eq!(outbox.waiting(), 2);
 }
+
+#[test]
+fn a_history_scan_starts_no_revision_beyond_its_bytes() {
+    let mut store = Store::default();
+    for _ in 0..100 {
+        store.commit(vec![put("other", 100 << 10)]);
+        store.commit(vec![put("k", 1)]);
+    }
+    let mut hub = Hub::new(Config { near_revisions: 0, ..Config::default() }, 201);
+    let outbox = open(&mut hub, 0);
+    hub.create(StreamId(0), CreateRequest { start_revision: 2, ..single("k") }, 201, -1);
+    while hub.work(&store).expect("readable") {}
+    let scan = hub.next_scan().expect("the watcher is behind");
+    hub.scanned(scan.run(&store)).expect("readable");
+    while hub.work(&store).expect("readable") {}
+    // A megabyte has ten pairs of revisions.
+    assert_eq!(read(&mut hub, 0, &outbox), 10);
+}
