@@ -648,4 +648,16 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn revisions_without_a_time_count_as_thinned_only_before_the_mark() {
+        let mut world = World::default();
+        for (revision, time) in [(2, NOW), (3, 0), (4, 0), (5, NOW + 2 * DAY)] {
+            world.note(revision, time);
+        }
+        for (thinned_before, cause) in [(3, Cause::NotRecorded), (4, Cause::Thinned)] {
+            world.times.index.write().thinned_before = thinned_before;
+            assert_eq!(world.times.resolve(NOW + DAY, NOW + 3 * DAY).map_err(|untimed| untimed.cause), Err(cause));
+        }
+    }
 }

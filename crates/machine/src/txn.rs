@@ -777,4 +777,28 @@ mod tests {
         assert!(plan.decide(&view, &mut Budget::turn().nonblocking()).unwrap());
         assert!(matches!(plan.steps[..], [Step::Open(true), Step::Nothing, Step::Close]));
     }
+
+    #[test]
+    fn only_a_few_small_keys_are_read_while_a_request_is_executed() {
+        let reads_of = |len: usize| {
+            let kv = KeyValue { value: vec![0; len].into(), ..KeyValue::default() };
+            let mut reads = InlineReads::default();
+            let read = |_: &u32| reads.has_budget().then(|| reads.count(Some(&kv))).is_some();
+            (0..100).take_while(read).count()
+        };
+        assert_eq!([reads_of(1), reads_of(100 << 10)], [InlineReads::KEYS, 3]);
+    }
+
+    #[test]
+    fn a_put_that_keeps_the_value_waits_for_it_on_another_thread() {
+        let put = PutRequest { key: "a".into(), ignore_value: true, ..PutRequest::default() };
+        let success =
+            vec![RequestOp { request: Some(dolmen_proto::etcdserverpb::request_op::Request::RequestPut(put)) }];
+        let mut plan = Plan::new(TxnRequest { success, ..TxnRequest::default() });
+        let view = Cold::default();
+        assert!(plan.decide(&view, &mut Budget::turn()).unwrap());
+        let mut check = || plan.check(&view, &|_| true, &mut Budget::turn().nonblocking());
+        assert!(matches!(check(), Err(ReadError::Log(error)) if error.is_cold()));
+        assert!(check().unwrap());
+    }
 }
