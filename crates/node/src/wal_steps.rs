@@ -112,3 +112,34 @@ impl Schedule {
         Ok(Deferred { removed, writes_slot: false })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use dolmen_env::{Disk, SimDisk};
+    use dolmen_proto::raftpb::Entry;
+    use dolmen_types::MemberId;
+    use dolmen_wal::{Metadata, WalOptions};
+
+    use super::*;
+
+    #[test]
+    fn a_busy_log_removes_all_released_segments_but_one() {
+        let disk = SimDisk::new(1);
+        disk.create_dir_all(Path::new("/member")).unwrap();
+        let metadata = Metadata { node_id: MemberId::new(1).unwrap(), cluster_id: 1 };
+        let options = WalOptions { segment_bytes: 2048 };
+        let mut wal = Wal::create(Arc::new(disk), Path::new("/member/wal"), metadata, options).unwrap();
+        for index in 1..=40 {
+            wal.append(None, &[Entry { index, term: 1, data: vec![1; 500].into(), ..Entry::default() }]).unwrap();
+            wal.sync().unwrap();
+        }
+        let mut schedule = Schedule::new(Mono(0));
+        let mut removes = |release| schedule.after_jobs(&mut wal, release, Mono(0)).unwrap().removed.is_some();
+        assert!(removes(Some((Index::new(40), 1))));
+        while removes(None) {}
+        assert_eq!(wal.released(), RELEASED_SEGMENTS);
+    }
+}

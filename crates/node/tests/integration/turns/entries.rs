@@ -390,3 +390,17 @@ fn lost_proposals_hold_up_others_for_an_election_timeout_at_most() {
     (0..=ELECTION_TICKS).for_each(|_| group.tick(&[1, 2, 3]));
     assert!(matches!(group.replies.get(&small), Some(Reply::Applied(Ok(_)))));
 }
+
+#[test]
+fn a_watcher_gets_every_event_of_a_deletion_that_takes_several_turns() {
+    let (mut group, leader, _) = super::slow_disks::settled(&|config| config.apply_bytes_per_turn = 200);
+    for n in 0..50 {
+        group.put(leader, &format!("k{n:02}"), "v");
+    }
+    // The first keys are deleted in an earlier turn than the last.
+    let outbox = group.watch(leader, CreateRequest::new(KeyRange::parse("k00".into(), "k05".into())));
+    let delete_range = Some(DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false });
+    group.propose(leader, InternalRaftRequest { delete_range, ..InternalRaftRequest::default() });
+    group.wait(1);
+    assert_eq!(outbox.drain(100).frames.iter().map(|frame| frame.events).sum::<u32>(), 5);
+}

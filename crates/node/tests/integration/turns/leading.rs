@@ -379,3 +379,35 @@ fn a_leader_wakes_up_for_the_answer_of_a_follower_that_it_probes() {
     node.step(now, Input::Unreachable(id_of(follower)));
     assert!(!node.advance(now).deferrable.covers(&answer));
 }
+
+/// With two votes of one member, a term could have two leaders.
+#[test]
+fn a_vote_survives_a_restart_in_the_term_of_the_last_entry() {
+    let (mut group, leader, followers) = super::slow_disks::settled(&|_| {});
+    let term = group.members[&leader].node.raft().term();
+    for id in [leader].into_iter().chain(followers) {
+        group.members.remove(&id);
+        let restarted = TestNode::start(id, &group.disks[&id], group.now);
+        let state = restarted.node.raft().storage().hard_state();
+        assert_eq!((state.term, state.vote), (term.get(), leader), "member {id}");
+    }
+}
+
+#[test]
+fn a_follower_of_a_leader_need_not_wake_up_for_its_log() {
+    let (mut group, _, [follower, _]) = super::slow_disks::settled(&|_| {});
+    let effects = group.members.get_mut(&follower).unwrap().node.advance(Mono(group.now));
+    assert!(effects.deferrable.covers(&Input::WalDone(dolmen_node::WalJob::default())));
+}
+
+#[test]
+fn a_write_that_times_out_across_an_election_says_so() {
+    let (mut group, leader, [at, _]) = super::slow_disks::settled(&|_| {});
+    group.members.remove(&leader);
+    group.lose = Box::new(|_| true);
+    group.wait(3);
+    let put = group.put(at, "k", "v");
+    group.lose = Box::new(|message| message.r#type == MessageType::MsgAppResp as i32);
+    group.wait(REQUEST_TIMEOUT);
+    assert!(matches!(group.replies.get(&put), Some(Reply::Applied(Err(RequestError::TimeoutLeaderFailure)))));
+}

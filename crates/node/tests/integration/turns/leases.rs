@@ -167,3 +167,43 @@ fn a_leader_that_applies_late_does_not_renew_a_revoked_lease() {
     assert!(matches!(group.replies.get(&renewed), Some(Reply::LeaseRenewed(Ok(0)))));
     assert!(matches!(group.replies.get(&asked), Some(Reply::LeaseTimeToLive(Ok(None)))));
 }
+
+fn grant(group: &mut Group, at: u64, id: i64, ttl: i64) {
+    let lease_grant = Some(LeaseGrantRequest { id, ttl });
+    group.propose(at, InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() });
+}
+
+#[test]
+fn a_leader_that_was_not_paused_renews_without_asking_the_others() {
+    let (mut group, leader, _) = super::slow_disks::settled(&|_| {});
+    grant(&mut group, leader, 42, 60);
+    group.lose = Box::new(|_| true);
+    group.tick(&[1, 2, 3]);
+    let renewed = group.submit(leader, Request::LeaseRenew { id: lease(42) });
+    assert!(matches!(group.replies.get(&renewed), Some(Reply::LeaseRenewed(Ok(60)))));
+}
+
+#[test]
+fn the_list_of_leases_has_a_new_one_at_once() {
+    let (mut group, leader, _) = super::slow_disks::settled(&|_| {});
+    for (id, expected) in [(1, &[lease(1)][..]), (2, &[lease(1), lease(2)])] {
+        grant(&mut group, leader, id, 60 * id);
+        let asked = group.submit(leader, Request::Leases);
+        let Some(Reply::Leases(listed)) = group.replies.get(&asked) else { panic!("an answer") };
+        assert_eq!(&listed[..], expected);
+    }
+}
+
+#[test]
+fn the_renewal_of_an_expired_lease_is_answered_as_soon_as_that_is_revoked() {
+    let (mut group, leader, followers) = super::slow_disks::settled(&|_| {});
+    grant(&mut group, leader, 42, 2);
+    followers.into_iter().for_each(|id| group.hang(id));
+    group.wait(23);
+    let renewed = group.submit(leader, Request::LeaseRenew { id: lease(42) });
+    assert!(!group.replies.contains_key(&renewed));
+    followers.into_iter().for_each(|id| group.recover(id));
+    group.wait(1);
+    assert!(!group.members[&leader].node.machine().lessor().contains(lease(42)));
+    assert!(matches!(group.replies.get(&renewed), Some(Reply::LeaseRenewed(Ok(0)))));
+}

@@ -103,3 +103,47 @@ fn reads_for_previous_values_are_counted() {
     group.propose(leader, InternalRaftRequest { txn, ..InternalRaftRequest::default() });
     assert_eq!(group.handle(leader).ranges(), 2);
 }
+
+#[test]
+fn a_client_shadow_takes_no_write_of_its_own_clients() {
+    let mut group = Group::with(&|config| config.role = dolmen_node::Role::ClientShadow);
+    let leader = group.elect(&[1, 2, 3]);
+    let put = group.put(leader, "k", "v");
+    assert!(matches!(group.replies.get(&put), Some(Reply::Applied(Err(RequestError::Learner)))));
+}
+
+#[test]
+fn other_threads_see_the_members_and_which_of_them_run_etcd() {
+    use dolmen_node::RaftSink as _;
+
+    let (group, leader, [other, _]) = settled(&|_| {});
+    let handle = group.handle(leader);
+    assert!(handle.members().members.keys().map(|id| id.get()).eq([1, 2, 3]));
+    for (id, is_dolmen, has_etcd) in [(9, false, false), (other, false, true), (other, true, false)] {
+        handle.peer_is_dolmen(id_of(id), is_dolmen);
+        assert_eq!(handle.has_etcd_member(), has_etcd);
+    }
+}
+
+#[test]
+fn other_threads_see_the_disk_space_and_only_a_full_disk_stops_a_follower() {
+    let (group, _, [follower, _]) = settled(&|_| {});
+    let handle = group.handle(follower);
+    for space in [DiskSpace::Enough, DiskSpace::Low, DiskSpace::Needed, DiskSpace::Out] {
+        handle.set_disk_space(space, 0);
+        assert_eq!((handle.disk_space(), handle.follows_soon()), (space, space != DiskSpace::Out));
+    }
+    handle.set_full_in(600);
+    assert_eq!(handle.full_in(), 600);
+}
+
+#[test]
+fn an_intact_log_is_not_accepted_as_incomplete() {
+    use dolmen_node::alone::{accept_incomplete_log, has_accepted_incomplete_log};
+
+    let (mut group, ..) = settled(&|_| {});
+    group.members.clear();
+    let layout = Layout::new(Path::new("/data"), None);
+    assert!(!accept_incomplete_log(&group.disks[&1], &layout).unwrap());
+    assert!(!has_accepted_incomplete_log(&group.disks[&1], &layout).unwrap());
+}

@@ -334,3 +334,30 @@ fn the_highest_priority_leads_unless_it_was_asked_not_to() {
     group.wait(25);
     assert_eq!(group.leader(), Some(3));
 }
+
+#[test]
+fn the_age_of_an_unsynced_write_is_reported_in_seconds() {
+    let (mut group, leader, [slow, _]) = settled(&|_| {});
+    group.hang(slow);
+    group.put(leader, "k", "v");
+    group.wait(25);
+    assert_eq!(group.handle(slow).metrics().unsynced_age.get(), 2);
+}
+
+#[test]
+fn a_failed_handover_to_a_higher_priority_is_not_repeated_soon() {
+    let (mut group, leader, [preferred, _]) = settled(&|_| {});
+    group.members.remove(&preferred);
+    let member = TestNode::with(preferred, &group.disks[&preferred], group.now, &|config| config.leader_priority = 1);
+    group.members.insert(preferred, member);
+    group.cut([0, 0]);
+    group.lose = Box::new(|message| message.r#type == MessageType::MsgTimeoutNow as i32);
+    let handovers = |_: usize| {
+        group.wait(1);
+        group.handle(leader).metrics().handovers.get()
+    };
+    let counts: Vec<u64> = (0..100).map(handovers).collect();
+    assert_eq!((group.leader(), counts.last()), (Some(leader), Some(&2)));
+    // In election timeouts: the pause, and the comparisons after it.
+    assert!(counts.iter().filter(|count| **count == 1).count() >= 69, "{counts:?}");
+}
