@@ -209,4 +209,13 @@ mod tests {
         assert!(!supersedes(&timeline(5, Origin::Rescue, None), 2, Some(&other)), "a restore after a rescue of etcd");
         assert!(!supersedes(&other, 2, Some(&x)));
     }
+
+    #[test]
+    fn only_two_different_timelines_conflict() {
+        let (first, second) = (timeline(1, Origin::Upgrade, None), timeline(2, Origin::Upgrade, None));
+        let conflicts = |own, theirs| report(own).conflicts_with(&report(theirs));
+        assert!(conflicts(Some(&first), Some(&second)));
+        assert!(!conflicts(Some(&first), Some(&first)));
+        assert!(!conflicts(Some(&first), None) && !conflicts(None, Some(&first)));
+    }
 }
