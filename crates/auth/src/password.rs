@@ -77,6 +77,7 @@ mod tests {
         let stored = Password { hash, revision: 1 };
         assert!(stored.is("secret") && !stored.is("Secret") && !stored.is(""));
         assert!(!Password { hash: "no hash".into(), revision: 1 }.is("secret"));
+        assert!(hash_password(&"x".repeat(72), 4).is_ok());
         assert_eq!(hash_password(&"x".repeat(73), 4), Err(PasswordError::TooLong));
     }
 
@@ -94,5 +95,12 @@ mod tests {
         assert_eq!(hash_of_old_entry("alice", "secret"), Some(hash.clone()));
         assert_ne!(hash_of_old_entry("bob", "secret"), Some(hash.clone()));
         assert!(Password { hash, revision: 1 }.is("secret"));
+    }
+
+    /// Members of different releases must store the same hash.
+    #[test]
+    fn the_hash_of_an_old_entry_never_changes() {
+        let hash = hash_of_old_entry("alice", "a password that is longer than the salt").expect("hashed");
+        assert_eq!(hash, "$2a$10$Jb/2tbnzc9W7QKZBif5f.utqpdJyO5NxreBjjYYGXqsK01Qlx0yRy");
     }
 }

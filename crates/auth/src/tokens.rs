@@ -224,4 +224,32 @@ mod tests {
         tokens.set_legacy(member, false);
         assert_eq!(issued(true), "abc.4");
     }
+
+    #[test]
+    fn a_snapshot_without_authentication_invalidates_tokens() {
+        let tokens = Tokens::new(10);
+        tokens.set_enabled(true);
+        tokens.assign("alice", "a.1", at(0));
+        assert!(tokens.user_of("a.1", at(1)).is_some());
+        tokens.set_enabled(false);
+        tokens.set_enabled(true);
+        assert_eq!(tokens.user_of("a.1", at(1)), None);
+    }
+
+    #[test]
+    fn a_login_ends_no_token_that_is_still_valid() {
+        let tokens = Tokens::new(10);
+        tokens.enable();
+        for (token, seconds) in [("a.10", 0), ("b.20", 5), ("c.30", 12)] {
+            tokens.assign("alice", token, at(seconds));
+        }
+        assert_eq!(["a.10", "b.20", "c.30"].map(|token| tokens.user_of(token, at(12)).is_some()), [false, true, true]);
+    }
+
+    #[test]
+    fn a_full_map_loses_only_its_oldest_tenth() {
+        let mut map: HashMap<u32, u32> = (0..100).map(|n| (n, n)).collect();
+        forget_oldest_tenth(&mut map, |time| *time);
+        assert_eq!((map.len(), map.values().min()), (89, Some(&11)));
+    }
 }

@@ -275,10 +275,7 @@ fn scripts_answer_as_written() {
 #[test]
 fn a_user_has_the_password_of_the_last_entry_whether_that_is_hashed_or_plain() {
     let hashed = |password| dolmen_auth::hash_password(password, 4).expect("short enough");
-    let mut world = World::new();
-    for command in ["user add root", "role add root", "user grant root root", "enable", "as root"] {
-        world.run(command);
-    }
+    let mut world = enabled();
     let name = || String::from("alice");
     let add = pb::AuthUserAddRequest { name: name(), hashed_password: hashed("first"), ..Default::default() };
     let change = |password: &str, hashed_password| {
@@ -301,4 +298,82 @@ fn a_user_has_the_password_of_the_last_entry_whether_that_is_hashed_or_plain() {
         let stored = world.auth.password_of("alice").expect("a password");
         assert_eq!(passwords.iter().filter(|password| stored.is(password)).collect::<Vec<_>>(), [&expected]);
     }
+}
+
+/// Authentication is on, and root acts.
+fn enabled() -> World {
+    let mut world = World::new();
+    for command in ["user add root", "role add root", "user grant root root", "enable", "as root"] {
+        world.run(command);
+    }
+    world
+}
+
+/// Runs changes as root, all of which must succeed.
+fn administer(world: &mut World, commands: &[&str]) {
+    for command in commands {
+        world.run("as root");
+        let answer = world.run(command);
+        assert!(answer.starts_with("ok"), "{command}: {answer}");
+    }
+}
+
+fn identity(world: &World, user: &str) -> Identity {
+    Identity { user: user.to_owned(), revision: world.auth.revision() }
+}
+
+#[test]
+fn a_request_needs_a_user_only_while_authentication_is_on() {
+    assert_eq!(World::new().auth.check_known(None), Ok(()));
+    let world = enabled();
+    assert_eq!(world.auth.check_known(None), Err(AuthError::UserEmpty));
+    assert_eq!(world.auth.check_known(Some(&identity(&world, ""))), Err(AuthError::UserEmpty));
+    assert_eq!(world.auth.check_known(Some(&identity(&world, "root"))), Ok(()));
+}
+
+#[test]
+fn every_role_can_be_revoked_except_roots_own() {
+    let mut world = enabled();
+    administer(&mut world, &["user add alice", "user grant alice root", "role add ops", "user grant root ops"]);
+    administer(&mut world, &["user revoke alice root", "user revoke root ops"]);
+    assert_eq!(world.auth.check_admin(Some(&identity(&world, "alice"))), Err(AuthError::PermissionDenied));
+    assert_eq!(world.run("user revoke root root"), AuthError::InvalidManagement.to_string());
+}
+
+#[test]
+fn a_grant_replaces_only_the_permission_for_the_same_range() {
+    let mut world = enabled();
+    administer(&mut world, &["role add r", "role grant r READ a c", "role grant r READWRITE m z"]);
+    administer(&mut world, &["role grant r WRITE a b", "role grant r WRITE l z", "role grant r READ m z"]);
+    let held = world.auth.permissions_of("r").expect("a role");
+    let held: Vec<_> = held.iter().map(|it| (&it.key[..], &it.range_end[..], it.perm_type())).collect();
+    let expected: [(&[u8], &[u8], Type); 4] =
+        [(b"a", b"c", Type::Read), (b"a", b"b", Type::Write), (b"l", b"z", Type::Write), (b"m", b"z", Type::Read)];
+    assert_eq!(held, expected);
+}
+
+#[test]
+fn an_inverted_range_that_starts_at_the_end_of_a_permission_is_refused() {
+    let mut world = enabled();
+    administer(&mut world, &["role add r", "role grant r READ a d", "user add alice", "user grant alice r"]);
+    world.run("as alice");
+    assert_eq!(world.run("may read c b"), "yes");
+    assert_eq!(world.run("may read d b"), "no: permission denied");
+}
+
+#[test]
+fn a_copy_replaces_all_users_and_roles_and_may_lack_passwords() {
+    let mut world = enabled();
+    administer(&mut world, &["role add old", "user add open none"]);
+    assert!(!world.auth.lacks_passwords());
+    let copy = pb::MirrorUsers {
+        users: vec![authpb::User { name: "copied".into(), ..Default::default() }],
+        roles: vec![authpb::Role { name: "new".into(), ..Default::default() }],
+        enabled: true,
+        revision: 40,
+    };
+    world.auth.replace(&copy, &mut Vec::new()).expect("valid names");
+    assert_eq!((world.auth.users(), world.auth.roles()), (vec!["copied".to_owned()], vec!["new".to_owned()]));
+    assert_eq!((world.auth.revision(), world.auth.lacks_passwords()), (40, true));
+    assert!(!world.auth.password_of("copied").expect("a user").is(""));
 }
