@@ -164,6 +164,11 @@ pub fn outages(suite: &Suite) -> Result {
 pub fn histories(suite: &Suite) -> Result {
     let mut cluster = suite.start(3, &[])?;
     let ctl = suite.ctl(cluster.client(0));
+    // A cluster from etcd gets its timeline a few seconds after the migration. Until then, nothing is compared.
+    wait::until(PATIENCE, || {
+        let metrics = suite.world.get(cluster.client(2), "/metrics").unwrap_or_default();
+        ensure(metrics.contains("\ndolmen_timeline_info{"), "m2 has no timeline")
+    })?;
     ctl.run(&["put", "a", &String::from_utf8_lossy(divergent::RIGHT)])?;
     suite.ctl(cluster.client(2)).run(&["get", "a"])?;
     cluster.stop();
