@@ -79,8 +79,7 @@ fn three(world: &World) -> Result<(Duration, Duration)> {
     let begin = Instant::now();
     wait_for_log(&cluster, 0, "a damaged record is well again")?;
     let found = begin.elapsed();
-    flip(&cluster.data(0).join("member/store"), "DOLMENFT", 100)?;
-    wait_for_log(&cluster, 0, "it is written anew")?;
+    damage_footer(&cluster)?;
     std::thread::sleep(Duration::from_secs(2));
 
     let hashes = world.ctl(&cluster.endpoints(), &["endpoint", "hashkv"])?;
@@ -223,6 +222,23 @@ fn damage(store: &Path, key: &str, get: &dyn Fn() -> Result<String>) -> Result {
     Err("a damaged record was never read".into())
 }
 
+/// Damages a footer of the first member, and waits until its scrub has found that.
+fn damage_footer(cluster: &Cluster) -> Result {
+    let mut damaged: Option<PathBuf> = None;
+    wait::until(MENDED, || {
+        // The segment that a repair has just replaced stays on disk for a moment, and is no longer scrubbed.
+        let is_gone = !damaged.as_ref().is_some_and(|file| file.exists());
+        let log = cluster.said(0);
+        if log.contains("it is written anew") {
+            return Ok(());
+        }
+        if is_gone {
+            damaged = Some(flip(&cluster.data(0).join("member/store"), "DOLMENFT", 100)?);
+        }
+        Err(format!("the damaged footer of {damaged:?} was not found: {log}"))
+    })
+}
+
 fn compact(world: &World, client: &str) -> Result {
     let status = world.ctl(client, &["endpoint", "status", "--write-out=fields"])?;
     let revision = status.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
@@ -242,8 +258,9 @@ fn holder(store: &Path, bytes: &str) -> Result<(PathBuf, usize)> {
     Err(format!("no sealed segment of {} holds {bytes:?}", store.display()))
 }
 
-/// Flips a bit at the offset `behind` from the beginning of `bytes`, in a file that the running member uses.
-fn flip(store: &Path, bytes: &str, behind: usize) -> Result {
+/// Flips a bit at the offset `behind` from the beginning of `bytes`, in a file that the running member uses. Returns
+/// that file.
+fn flip(store: &Path, bytes: &str, behind: usize) -> Result<PathBuf> {
     let (path, at) = holder(store, bytes)?;
     let at = (at + behind) as u64;
     let change = |file: File| {
@@ -253,7 +270,8 @@ fn flip(store: &Path, bytes: &str, behind: usize) -> Result {
         file.write_all_at(&byte, at)
     };
     let opened = OpenOptions::new().read(true).write(true).open(&path);
-    opened.and_then(change).map_err(|error| format!("{}: {error}", path.display()))
+    opened.and_then(change).map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(path)
 }
 
 fn wait_for_log(cluster: &Cluster, member: usize, words: &str) -> Result {
