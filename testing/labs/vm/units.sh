@@ -37,7 +37,7 @@ eventually() {
 }
 
 main_process() { systemctl show --value -p MainPID dolmen; }
-has_key() { [[ $(dolmen ctl "$@" get key --print-value-only) == value ]]; }
+has_key() { [[ $(dolmen ctl get key --print-value-only) == value ]]; }
 has_restarted() { [[ $(main_process) != "$1" ]] && has_key; }
 
 # configure SETTING...: replaces the unit's drop-in, and restarts it.
@@ -84,7 +84,7 @@ the_member_starts_and_is_healthy() {
 a_shadow_follows_it() {
     echo ETCDCTL_ENDPOINTS=http://127.0.0.1:2379 >>/etc/default/dolmen-shadow
     systemctl start dolmen-shadow
-    eventually has_key --endpoints=127.0.0.1:12379
+    ETCDCTL_ENDPOINTS=127.0.0.1:12379 eventually has_key
     systemctl stop dolmen-shadow
 }
 
