@@ -132,7 +132,7 @@ pub const STAGES: &[Stage] = &[
     Stage {
         name: "vm-units",
         what: "the package's units and doctor under cgroup v2",
-        needs: &[Need::Server, Need::Other(vm::check_tools)],
+        needs: &[Need::Server, Need::Other(vm::units::check_tools)],
         run: || vm::units::run(&candidate::server()?),
     },
     Stage {
@@ -258,9 +258,8 @@ fn dist_of_candidate() -> Result {
 
 fn systemd() -> Result {
     let (server, packages) = (candidate::server()?, run::Scratch::new("systemd-packages")?);
-    let (server, out) = (server.to_string_lossy(), packages.dir.to_string_lossy());
-    dist::run(&["--packages", "--allow-dynamic", "--binary", &server, "--out", &out].map(String::from))?;
-    crate::e2e(&["systemd", "--packages", &out])
+    dist::package_for_lab(&server, &packages.dir)?;
+    crate::e2e(&["systemd", "--packages", &packages.dir.to_string_lossy()])
 }
 
 fn doctor_on_hosts() -> Result {

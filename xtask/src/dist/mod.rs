@@ -84,8 +84,19 @@ fn absolute(path: &str) -> Result<PathBuf> {
 
 /// Checks that everything can be built; the error says what to install.
 pub fn check_tools() -> Result {
-    manual::check_tools()?;
-    binary::check_tools().and_then(|()| images::check_tools()).and_then(|()| notices::check_tools())
+    check_package_tools()?;
+    binary::check_tools().and_then(|()| images::check_tools())
+}
+
+/// Checks that a given binary can be packaged; the error says what to install.
+pub fn check_package_tools() -> Result {
+    manual::check_tools().and_then(|()| notices::check_tools())
+}
+
+/// Writes the packages of `server`, which need not be static, into the folder `out`.
+pub fn package_for_lab(server: &Path, out: &Path) -> Result {
+    let (server, out) = (server.to_string_lossy(), out.to_string_lossy());
+    run(&["--packages", "--allow-dynamic", "--binary", &server, "--out", &out].map(String::from))
 }
 
 /// Runs `cargo xtask dist`.

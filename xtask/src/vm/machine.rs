@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dolmen_harness::draw;
 
+use crate::plan::Need;
 use crate::run::{self, Result};
 
 /// The host's time for one boot. It only ends a machine that hangs.
@@ -20,6 +21,8 @@ pub enum Architecture {
 }
 
 impl Architecture {
+    pub const HOST: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::Amd64 };
+
     /// The one that a program was built for.
     pub fn of(program: &Path) -> Result<Self> {
         let mut header = [0; 20];
@@ -40,11 +43,30 @@ impl Architecture {
         }
     }
 
+    /// Checks that such a machine can run; the error says what to install.
+    pub fn check_tools(self) -> Result {
+        for (program, package) in [self.qemu(), ("cpio", "cpio"), ("readelf", "binutils"), ("apt-get", "apt")] {
+            Need::Program(program, "")
+                .check(true)
+                .map_err(|_| format!("{program} is missing: install Debian's {package}"))?;
+        }
+        Ok(())
+    }
+
+    /// The emulator's program, and Debian's package of it.
+    fn qemu(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Amd64 => ("qemu-system-x86_64", "qemu-system-x86"),
+            Self::Arm64 => ("qemu-system-aarch64", "qemu-system-arm"),
+        }
+    }
+
     fn emulator(self) -> Command {
-        let (program, model) = match self {
-            Self::Amd64 => ("qemu-system-x86_64", ["-machine", "pc", "-cpu", "Westmere,+rdrand"]),
-            Self::Arm64 => ("qemu-system-aarch64", ["-machine", "virt", "-cpu", "neoverse-n1"]),
+        let model = match self {
+            Self::Amd64 => ["-machine", "pc", "-cpu", "Westmere,+rdrand"],
+            Self::Arm64 => ["-machine", "virt", "-cpu", "neoverse-n1"],
         };
+        let (program, _) = self.qemu();
         let mut command = Command::new(program);
         command.args(model);
         command
@@ -104,13 +126,21 @@ impl Machine {
 /// Parameters of the kernel that save the emulator work.
 const FASTER: &str = "mitigations=off init_on_alloc=0 nokaslr norandmaps transparent_hugepage=never cryptomgr.notests apparmor=0 audit=0";
 
-/// Fetches the kernel and the base files, unless the present script has done so before.
+/// Fetches the kernel and the base files, unless the present script has done so before. Other runs wait for it.
 fn image(architecture: Architecture) -> Result<PathBuf> {
     let script = scripts().join("image.sh");
     let version = draw::rank(0, &run::read(&script)?);
-    let image = run::target().join("labs").join(format!("vm-{}-{version:016x}", architecture.name()));
+    let cache = run::target().join("labs");
+    let image = cache.join(format!("vm-{}-{version:016x}", architecture.name()));
+    run::make_dir(&cache)?;
+    let lock = image.with_extension("lock");
+    let locked = File::create(&lock).and_then(|file| file.lock().map(|()| file));
+    let _lock = locked.map_err(|error| format!("{}: {error}", lock.display()))?;
     if !image.exists() {
-        let partial = image.with_extension(std::process::id().to_string());
+        let partial = image.with_extension("unfinished");
+        if partial.exists() {
+            run::remove(&partial)?;
+        }
         run::text(Command::new(script).arg(architecture.name()).arg(&partial))?;
         std::fs::rename(&partial, &image).map_err(|error| format!("{}: {error}", image.display()))?;
     }

@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use self::machine::Architecture;
 use self::seeds::Explorer;
-use crate::builds;
-use crate::plan::Need;
 use crate::run::{self, Arguments, Result, Scratch};
+use crate::{builds, go};
 
 struct Options {
     server: Option<PathBuf>,
@@ -25,33 +25,32 @@ struct Options {
 fn parse(arguments: &[String]) -> Result<Options> {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let mut options = Options { server: None, seeds: 0..4, jobs, checks_repetition: false, is_verbose: false };
-    let (mut first, mut count) = (0, options.seeds.end);
+    let (mut only, mut first, mut count) = (None, None, None);
     let mut arguments = Arguments::new(arguments);
     while let Some(name) = arguments.next_name() {
         match name {
             "--server" => options.server = Some(arguments.parsed(name)?),
-            "--seed" => (first, count, options.is_verbose) = (arguments.parsed(name)?, 1, true),
-            "--from" => first = arguments.parsed(name)?,
-            "--seeds" => count = arguments.parsed::<std::num::NonZeroU64>(name)?.get(),
+            "--seed" => only = Some(arguments.parsed(name)?),
+            "--from" => first = Some(arguments.parsed(name)?),
+            "--seeds" => count = Some(arguments.parsed::<std::num::NonZeroU64>(name)?.get()),
             "--jobs" => options.jobs = arguments.parsed::<std::num::NonZeroUsize>(name)?.get(),
             "--twice" => options.checks_repetition = true,
             other => return Err(format!("unknown argument {other:?}: see `cargo xtask help`")),
         }
     }
+    let (first, count): (u64, u64) = match (only, first, count) {
+        (None, ..) => (first.unwrap_or(0), count.unwrap_or(options.seeds.end)),
+        (Some(seed), None, None) => (seed, 1),
+        (Some(_), ..) => return Err("--seed runs one seed: give it without --from and --seeds".into()),
+    };
+    options.is_verbose = only.is_some();
     options.seeds = first..first.checked_add(count).ok_or("the seeds are too large")?;
     Ok(options)
 }
 
-/// Checks that the machine can run; the error says what to install.
+/// Checks that a machine for a server that is built here can run; the error says what to install.
 pub fn check_tools() -> Result {
-    let programs =
-        [("qemu-system-x86_64", "qemu-system-x86"), ("cpio", "cpio"), ("readelf", "binutils"), ("apt-get", "apt")];
-    for (program, package) in programs {
-        Need::Program(program, "")
-            .check(true)
-            .map_err(|_| format!("{program} is missing: install Debian's {package}"))?;
-    }
-    Ok(())
+    Architecture::HOST.check_tools()
 }
 
 /// Runs `cargo xtask vm` with the given arguments.
@@ -59,6 +58,8 @@ pub fn run(arguments: &[String]) -> Result {
     if let [word, rest @ ..] = arguments
         && word == "units"
     {
+        // Before the server is built, which takes long.
+        units::check_tools()?;
         return units::run(&crate::server(rest)?);
     }
     explore_all(&parse(arguments)?)
@@ -71,6 +72,9 @@ pub fn stage(server: &Path, first: u64, count: u64) -> Result {
 }
 
 fn explore_all(options: &Options) -> Result {
+    // Before the server is built, which takes long.
+    options.server.as_deref().map_or(Ok(Architecture::HOST), Architecture::of)?.check_tools()?;
+    go::check()?;
     let server = options.server.clone().map_or_else(|| builds::program("dolmen"), Ok)?;
     let scratch = Scratch::new("vm")?;
     let explorer = Explorer::new(&server, &scratch, options.is_verbose)?;
@@ -134,4 +138,29 @@ fn explore(explorer: &Explorer, seed: u64, folder: &Path, options: &Options) -> 
         run::remove(folder)?;
     }
     Ok(summary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seeds(line: &str) -> Result<Range<u64>> {
+        let arguments: Vec<String> = line.split_whitespace().map(String::from).collect();
+        parse(&arguments).map(|options| options.seeds)
+    }
+
+    #[test]
+    fn seeds_are_one_or_a_range() {
+        assert_eq!(seeds(""), Ok(0..4));
+        assert_eq!(seeds("--seed 17"), Ok(17..18));
+        assert_eq!(seeds("--from 3"), Ok(3..7));
+        assert_eq!(seeds("--seeds 2 --from 3"), Ok(3..5));
+    }
+
+    #[test]
+    fn one_seed_together_with_a_range_is_refused() {
+        for line in ["--seed 17 --from 3", "--from 3 --seed 17", "--seed 17 --seeds 2", "--seeds 1 --seed 17"] {
+            assert!(seeds(line).is_err_and(|why| why.contains("without --from and --seeds")), "{line}");
+        }
+    }
 }

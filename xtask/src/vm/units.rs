@@ -13,13 +13,24 @@ const FINISHED: &str = "all checks have run";
 const PARAMETERS: &str = "systemd.run=/srv/units.sh systemd.hostname=m1 systemd.show_status=no \
                           systemd.run_success_action=reboot-immediate systemd.run_failure_action=reboot-immediate";
 
+/// Checks that the package can be built and booted; the error says what is missing.
+pub fn check_tools() -> Result {
+    Architecture::HOST.check_tools()?;
+    dist::check_package_tools()?;
+    run::text(Command::new("mke2fs").arg("-V")).map_err(|_| "mke2fs is missing: install Debian's e2fsprogs")?;
+    if rustix::process::geteuid().is_root() { Ok(()) } else { Err("it needs root, to set up Debian's files".into()) }
+}
+
 pub fn run(server: &Path) -> Result {
+    let architecture = Architecture::of(server)?;
+    if architecture != Architecture::HOST {
+        let (host, server) = (Architecture::HOST.name(), server.display());
+        return Err(format!("{server} is not built for {host}: only a server that runs here can be packaged"));
+    }
     let scratch = Scratch::new("vm-units")?;
     let (files, packages, disk) = (scratch.dir.join("files"), scratch.dir.join("packages"), scratch.dir.join("disk"));
-    let (binary, out) = (server.to_string_lossy(), packages.to_string_lossy());
-    dist::run(&["--packages", "--allow-dynamic", "--binary", &binary, "--out", &out].map(String::from))?;
+    dist::package_for_lab(server, &packages)?;
 
-    let architecture = Architecture::of(server)?;
     let package = format!("dolmen_{}_{}.deb", dist::VERSION, architecture.name());
     run::make_dir(&files.join("payload"))?;
     run::place(&packages.join(&package), &files.join("payload").join(package))?;
