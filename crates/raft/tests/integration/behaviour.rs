@@ -1,6 +1,9 @@
 //! Rules one at a time: bounds, reads, message validation, and the ways in which this crate is stricter than the
 //! library it follows.
 
+mod apply_ahead;
+mod quorums;
+
 use crate::support::cluster;
 
 use bytes::Bytes;
@@ -24,6 +27,8 @@ struct Group {
     members: Vec<Member>,
     /// Messages matching it are lost.
     lose: fn(&Message) -> bool,
+    /// The member whose writes do not finish.
+    hung_disk: Option<u64>,
 }
 
 fn storage(voters: &[u64], learners: &[u64]) -> MemoryStorage {
@@ -46,7 +51,7 @@ impl Group {
                 Member::start(config, storage(voters, learners))
             })
             .collect();
-        Self { members, lose: |_| false }
+        Self { members, lose: |_| false, hung_disk: None }
     }
 
     /// Voters 1 to 3, led by 1.
@@ -67,7 +72,9 @@ impl Group {
             let mut sent = Vec::new();
             for member in &mut self.members {
                 sent.extend(member.work());
-                sent.extend(member.finish_append());
+                while member.is_writing() && self.hung_disk != Some(member.id()) {
+                    sent.extend(member.finish_append());
+                }
                 sent.extend(member.finish_apply());
             }
             if sent.is_empty() && self.members.iter().all(|member| !member.node.has_ready()) {
@@ -83,6 +90,12 @@ impl Group {
         }
     }
 
+    /// A round of the leader's heartbeats.
+    fn beat(&mut self, leader: u64) {
+        self.node(leader).tick();
+        self.settle();
+    }
+
     fn reads(&mut self, id: u64) -> Vec<ReadState> {
         std::mem::take(&mut self.members[id as usize - 1].reads)
     }
@@ -94,6 +107,10 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
 
 fn is(message: &Message, kind: MessageType) -> bool {
     message.r#type == kind as i32
+}
+
+fn change(kind: ConfChangeType, node_id: u64) -> ConfChange {
+    ConfChange { r#type: kind as i32, node_id, ..ConfChange::default() }
 }
 
 fn entry(index: u64, term: u64) -> Entry {
@@ -642,7 +659,7 @@ fn a_group_bootstraps_from_nothing() {
         member.node.bootstrap(&peers).unwrap();
         member
     };
-    let mut group = Group { members: vec![start(1), start(2)], lose: |_| false };
+    let mut group = Group { members: vec![start(1), start(2)], lose: |_| false, hung_disk: None };
     group.settle();
     assert_eq!(group.node(1).storage().hard_state(), HardState { term: 1, vote: 0, commit: 2 });
     group.node(1).campaign().unwrap();

@@ -130,6 +130,10 @@ impl Member {
         out
     }
 
+    pub fn is_writing(&self) -> bool {
+        !self.append_work.is_empty()
+    }
+
     /// Finishes one piece of storage work, if there is any.
     pub fn finish_append(&mut self) -> Vec<Message> {
         let Some(work) = self.append_work.pop_front() else {
