@@ -4,7 +4,7 @@
 //! which the default run begins; `bench capacity`: a store of many gigabytes; `bench compare`: Dolmen compared with
 //! another build of it; `bench strain`: a quiet client beside a slow disk or a flood; `bench idle`: a cluster with
 //! little to do; `bench typical`: the rates of most clusters; `bench zones`: with TLS, a network and a cloud disk;
-//! `bench all`: everything on the page.
+//! `bench kubernetes`: a real API server on slow disks; `bench all`: everything on the page.
 //!
 //! A *part* is one workload, measured with one client and a number of members ([`parts`]). A *round* of it measures
 //! both servers one after the other, each on a fresh cluster with the same flags on the same disk; the order
@@ -29,11 +29,13 @@ mod floor;
 mod gotool;
 mod history;
 mod idle;
+mod kubernetes;
 mod lean;
 mod page;
 mod parts;
 mod replay;
 mod results;
+mod slow_disk;
 mod strain;
 mod tools;
 mod typical;
@@ -42,7 +44,7 @@ mod zones;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use dolmen_harness::{builds, go, member, run};
+use dolmen_harness::{builds, go, member, mount_namespace, run};
 use go::GoBinary;
 use parts::{Client, WORK, Work};
 use results::{Figures, Results, Round};
@@ -132,12 +134,14 @@ enum Subject {
     Idle,
     Typical,
     Zones,
+    Kubernetes,
     All,
 }
 
 impl Subject {
     /// What [`Subject::All`] measures.
-    const ON_PAGE: [Self; 6] = [Self::Zones, Self::Typical, Self::Strain, Self::Idle, Self::Capacity, Self::Servers];
+    const ON_PAGE: [Self; 7] =
+        [Self::Kubernetes, Self::Zones, Self::Typical, Self::Strain, Self::Idle, Self::Capacity, Self::Servers];
 
     /// etcd's programs that are needed.
     fn binaries(self) -> &'static [GoBinary] {
@@ -149,9 +153,12 @@ impl Subject {
                 &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Etcd37, GoBinary::Etcdutl]
             }
             Subject::History => &[],
-            Subject::Console | Subject::Strain | Subject::Idle | Subject::Typical | Subject::Zones => {
-                &[GoBinary::Etcd36]
-            }
+            Subject::Console
+            | Subject::Strain
+            | Subject::Idle
+            | Subject::Typical
+            | Subject::Zones
+            | Subject::Kubernetes => &[GoBinary::Etcd36],
             Subject::Backup | Subject::Capacity => &[GoBinary::Etcd36, GoBinary::Etcdctl, GoBinary::Etcdutl],
         }
     }
@@ -176,10 +183,12 @@ struct Bench {
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match zones::run_child(&arguments) {
-        Some(Ok(())) => ExitCode::SUCCESS,
-        Some(Err(error)) => run::conclude("bench", Err(error.to_string())),
-        None => run::conclude("bench", bench(&arguments)),
+    match &arguments[..] {
+        [role, image] if role == slow_disk::SERVER_ROLE => match slow_disk::serve(image.as_ref()) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => run::conclude("slow disk", Err(error.to_string())),
+        },
+        _ => run::conclude("bench", bench(&arguments)),
     }
 }
 
@@ -196,6 +205,7 @@ fn bench(arguments: &[String]) -> Result {
         Some((first, rest)) if first == "idle" => (Subject::Idle, rest),
         Some((first, rest)) if first == "typical" => (Subject::Typical, rest),
         Some((first, rest)) if first == "zones" => (Subject::Zones, rest),
+        Some((first, rest)) if first == "kubernetes" => (Subject::Kubernetes, rest),
         Some((first, rest)) if first == "all" => (Subject::All, rest),
         _ => (Subject::Servers, arguments),
     };
@@ -203,6 +213,13 @@ fn bench(arguments: &[String]) -> Result {
     known(&request, subject)?;
     if request.page {
         return verdict(&report(&request, &Results::read()?)?);
+    }
+    if matches!(subject, Subject::Kubernetes | Subject::All) {
+        dolmen_harness::control_plane::missing_program().map_or(Ok(()), Err)?;
+    }
+    if matches!(subject, Subject::Zones | Subject::Kubernetes | Subject::All) {
+        slow_disk::check_needs()?;
+        mount_namespace::enter()?;
     }
     go::build(subject.binaries())?;
     if subject == Subject::Tools || request.clients.contains(&Client::Tool) {
@@ -284,7 +301,12 @@ fn parse(arguments: &[String], subject: Subject) -> Result<Request> {
             "--side"
                 if matches!(
                     subject,
-                    Subject::Capacity | Subject::Typical | Subject::Strain | Subject::Tools | Subject::Zones
+                    Subject::Capacity
+                        | Subject::Typical
+                        | Subject::Strain
+                        | Subject::Tools
+                        | Subject::Zones
+                        | Subject::Kubernetes
                 ) =>
             {
                 request.sides = match arguments.value(name)? {
@@ -360,6 +382,7 @@ fn known(request: &Request, subject: Subject) -> Result {
         Subject::Tools => tools::PARTS.iter().map(|part| part.name).collect(),
         Subject::Strain => strain::PARTS.iter().map(|(name, _)| *name).collect(),
         Subject::Zones => zones::SETTINGS.iter().map(|setting| setting.name).collect(),
+        Subject::Kubernetes => kubernetes::DISKS.iter().map(|disks| disks.name).collect(),
         Subject::Console => console::PARTS.into(),
         Subject::Capacity => capacity::STEPS.into(),
         Subject::History | Subject::Backup | Subject::Idle | Subject::Typical | Subject::All => Vec::new(),
@@ -408,6 +431,7 @@ impl Bench {
             Subject::Strain => strain::run(self),
             Subject::Typical => typical::run(self),
             Subject::Zones => zones::run(self),
+            Subject::Kubernetes => kubernetes::run(self),
             Subject::Idle => idle::run(self),
             Subject::Console => console::run(self),
             Subject::Capacity => capacity::run(self),

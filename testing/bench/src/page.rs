@@ -2,6 +2,7 @@
 //! the thresholds that they miss separately.
 
 mod capacity;
+mod kubernetes;
 mod light_load;
 mod replay;
 mod summary;
@@ -130,6 +131,7 @@ impl Page {
 pub fn render(results: &Results) -> Page {
     let text = "# Benchmarks\n\nWritten by `cargo xtask bench`; do not edit.\n".to_owned();
     let mut page = Page { text, details_start: 0, missed: Vec::new(), has_summary: false };
+    page.kubernetes(results);
     page.zones(results);
     page.summary(results);
     page.details_start = page.text.len();
@@ -171,7 +173,11 @@ const METHOD: &str = "\n## Method\n\n\
     * **Rounds** alternate between the servers. Figures are medians unless noted. Where rounds differ by more than a \
     tenth, their range follows in parentheses.\n\
     * **Clients:** `dolmen-load` (`testing/load`), or etcd's `benchmark` where a heading says so. For lease renewals, \
-    `dolmen-load` keeps one stream open; `benchmark` opens one for each.\n\n\
+    `dolmen-load` keeps one stream open; `benchmark` opens one for each.\n\
+    * **A delayed disk** is ext4 on a block device in memory that answers each read and write after the stated time, and has \
+    no write cache. It takes requests side by side, as a cloud disk does, unless the table says \"one at a time\". Its \
+    throughput is not limited. A sync of blocks that were written before takes that time once; one that also commits ext4's \
+    journal, as after an append to new blocks, takes it three times.\n\n\
     The clients share the cores with the servers, which limits the throughput of both. So compare `server us/op`: the \
     CPU time of all members for one operation. Ratios are Dolmen divided by etcd. They depend on the machine too, so \
     compare only within a table.\n\n\

@@ -1,6 +1,7 @@
 //! The results, kept between runs in a readable file.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +9,15 @@ use crate::run::{self, Result};
 
 /// The figures of one side in one round, by name: `server_us`, `p99_ms`, ...
 pub type Figures = BTreeMap<String, f64>;
+
+/// Runs a client that prints its figures as JSON.
+///
+/// # Errors
+/// It fails, or prints something else.
+pub fn figures_of(command: &mut Command) -> Result<Figures> {
+    let output = run::text(command)?;
+    serde_json::from_str(&output).map_err(|error| format!("unexpected output {output:?}: {error}"))
+}
 
 /// The figures of both sides, Dolmen first.
 pub type Round = [Figures; 2];

@@ -8,7 +8,6 @@ mod audit;
 mod kinds;
 mod manifests;
 mod mistakes;
-pub mod plane;
 mod runaway;
 mod snapshot;
 
@@ -19,9 +18,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use self::mistakes::MISTAKES;
-use self::plane::{ControlPlane, PATIENCE};
 use self::runaway::RUNAWAYS;
 use crate::builds;
+use crate::control_plane::{self, ControlPlane, PATIENCE};
 use crate::draw::Draw;
 use crate::run::{self, Arguments, Result, Scratch};
 use crate::wait;
@@ -111,7 +110,7 @@ pub fn run(arguments: &[String]) -> Result {
         return Err(format!("--only takes one of {}", names.join(", ")));
     }
     let chosen = Draw { count, seed }.pick(chosen, |scenario| scenario.0);
-    if let Some(why) = plane::missing_program() {
+    if let Some(why) = control_plane::missing_program() {
         chosen.iter().for_each(|(name, _)| run::skip(name, &why));
         return Ok(());
     }

@@ -43,7 +43,6 @@ mod kubernetes_tests;
 mod leak;
 mod ledger;
 mod metrics;
-mod mount_namespace;
 mod old_clients;
 mod operations;
 mod pages;
@@ -65,7 +64,7 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-use dolmen_harness::{builds, draw, go, member, run, wait};
+use dolmen_harness::{builds, control_plane, draw, go, member, mount_namespace, run, wait};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -82,7 +82,7 @@ pub fn run(server: &Path, load: Option<&Path>, quick: bool, only: Option<&str>) 
     for (name, is_quick, etcd, scenario) in scenarios {
         if only.map_or(is_quick || !quick, |only| name.contains(only)) {
             if name.contains("kubernetes")
-                && let Some(why) = crate::controllers::plane::missing_program()
+                && let Some(why) = crate::control_plane::missing_program()
             {
                 run::skip("a shadow under Kubernetes", &why);
                 continue;

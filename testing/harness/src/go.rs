@@ -69,6 +69,8 @@ pub enum GoBinary {
     Slowsync,
     /// The client of `bench zones`.
     Zones,
+    /// The client of `bench kubernetes`.
+    Configmaps,
     Walcheck,
     Boltcheck,
     /// Fills a cluster with data of every kind.
@@ -114,6 +116,7 @@ impl GoBinary {
             GoBinary::Twin => ("twin", "", BUILD, "./cmd/twin"),
             GoBinary::Slowsync => ("slowsync", "", BUILD, "./cmd/slowsync"),
             GoBinary::Zones => ("zones", "", BUILD, "./cmd/zones"),
+            GoBinary::Configmaps => ("configmaps", "", BUILD, "./cmd/configmaps"),
             GoBinary::Walcheck => ("walcheck", "", BUILD, "./cmd/walcheck"),
             GoBinary::Randomdb => ("randomdb", "", BUILD, "./cmd/randomdb"),
             GoBinary::Boltcheck => ("boltcheck", "", BUILD, "./cmd/boltcheck"),

@@ -4,8 +4,10 @@
 //! |---|---|
 //! | [`process`] | one server process: its log, readiness, signals and exit |
 //! | [`member`] | a cluster of Dolmen or etcd members on loopback |
+//! | [`control_plane`] | Kubernetes' API server and controllers on such a cluster |
 //! | [`ports`] | free ports |
 //! | [`netns`] | runs a program in its own network namespace |
+//! | [`mount_namespace`] | moves this program into its own mount namespace |
 //! | [`wait`] | polling with a timeout |
 //! | [`draw`] | selects some of a suite's tests by a seed |
 //! | [`setting`] | draws how a cluster is set up, and what it has been through |
@@ -17,9 +19,11 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod builds;
+pub mod control_plane;
 pub mod draw;
 pub mod go;
 pub mod member;
+pub mod mount_namespace;
 pub mod netns;
 pub mod ports;
 pub mod process;

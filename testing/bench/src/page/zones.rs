@@ -7,9 +7,10 @@ use crate::zones::SETTINGS;
 const INTRODUCTION: &str = "\n## Three zones\n\n\
     Three members with mutual TLS, and etcd's Go client at each, with a watch of all keys. Calls arrive at random: two \
     transactions of 2 KB for each linearizable get. **The delays are simulated:** relays on loopback hold back the members' \
-    traffic, the data is in memory, and seccomp holds back each sync. The lower bound is measured through the same delays, \
-    without a client: at a follower, a write takes two round trips and a sync, and a get one round trip.\n\n\
-    | round trip; sync | writes a second | | Dolmen | etcd 3.6.18 | ratio | lower bound |\n|---|---|---|---|---|---|---|\n";
+    traffic, and each member has a [delayed disk](../internals/benchmarks.md#method). The lower bound is measured through the same \
+    delays, without a client: one round trip and one sync for a write, and one round trip for a get. A write at a follower needs \
+    a second round trip, as in etcd.\n\n\
+    | round trip; disk | writes a second | | Dolmen | etcd 3.6.18 | ratio | lower bound |\n|---|---|---|---|---|---|---|\n";
 
 /// What is measured, its figure, and that of its lower bound.
 const ROWS: [(&str, &str, &str); 5] = [
@@ -26,7 +27,7 @@ impl Page {
         for setting in &SETTINGS {
             let Some(part) = results.get(&setting.key()) else { continue };
             for rate in setting.rates {
-                let mut load = format!("{}; {} ms | {rate}", setting.round_trip.as_millis(), setting.sync.as_millis());
+                let mut load = format!("{}; {} | {rate}", setting.round_trip.as_millis(), setting.disk);
                 for (what, figure, bound) in ROWS {
                     let figure = format!("{rate}_{figure}");
                     let [ours, theirs] = [0, 1].map(|side| cell(part, side, &figure));

@@ -1,20 +1,20 @@
-//! The least that raft takes at a follower, measured through the same delays: one round trip for a linearizable read, and
-//! two round trips and a sync for a write.
+//! The least that consensus takes, measured through the same delays: one round trip for a linearizable read, and one round
+//! trip and a sync for a write.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::relay::Relay;
-use crate::results::median;
+use crate::results::{Figures, median};
 
-pub const ROLE: &str = "--lower-bound";
 const SAMPLES: usize = 100;
 
-/// Prints both medians as JSON. The syncs of this process must be delayed.
-pub fn print(round_trip: Duration, log: &Path) -> io::Result<()> {
+/// Returns both medians. `log` is a new file on the slow disk.
+pub fn measure(round_trip: Duration, log: &Path) -> io::Result<Figures> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let relay = Relay::start(listener.local_addr()?.port(), round_trip)?;
     let follower = TcpStream::connect(("127.0.0.1", relay.port))?;
@@ -27,18 +27,21 @@ pub fn print(round_trip: Duration, log: &Path) -> io::Result<()> {
         }
         Ok(())
     };
-    let (mut log, mut value) = (File::create(log)?, [1; 2000]);
+    let (log, mut value) = (File::create(log)?, [1; 2000]);
+    // The cheapest sync is that of a block which was written before: it needs no commit of the file system's journal.
+    log.write_all_at(&value, 0)?;
+    log.sync_all()?;
     let (mut writes, mut gets) = (Vec::new(), Vec::new());
     for _ in 0..SAMPLES {
         let proposed = Instant::now();
         exchange(&mut value)?;
-        log.write_all(&value)?;
+        log.write_all_at(&value, 0)?;
         log.sync_data()?;
         let synced = Instant::now();
         exchange(&mut [0])?;
-        writes.push(proposed.elapsed().as_secs_f64() * 1e3);
+        writes.push(synced.duration_since(proposed).as_secs_f64() * 1e3);
         gets.push(synced.elapsed().as_secs_f64() * 1e3);
     }
-    println!("{}", serde_json::json!({"bound_write_ms": median(writes), "bound_get_ms": median(gets)}));
-    Ok(())
+    let medians = [("bound_write_ms", median(writes)), ("bound_get_ms", median(gets))];
+    Ok(medians.into_iter().filter_map(|(name, median)| Some((name.to_owned(), median?))).collect())
 }

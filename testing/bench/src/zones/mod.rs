@@ -1,12 +1,11 @@
 //! `cargo xtask bench zones`: three members as in three zones of a cloud, with mutual TLS, a round trip between them, and
-//! syncs that take time. The data is in memory, so that each member has a disk of its own.
+//! a slow disk for each.
 
 mod bound;
 mod delay;
 mod relay;
-mod syncs;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,22 +15,24 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use self::relay::Relay;
 use crate::go::GoBinary;
 use crate::member::Cluster;
-use crate::results::Figures;
-use crate::run::{self, Result};
+use crate::results::{Figures, figures_of};
+use crate::run::Result;
+use crate::slow_disk::{Delay, SlowDisks};
 use crate::{Bench, ROUNDS};
 
 /// The delays of a deployment, and the writes a second that are measured in it.
 pub struct Setting {
     pub name: &'static str,
     pub round_trip: Duration,
-    pub sync: Duration,
+    pub disk: Delay,
     pub rates: &'static [u32],
 }
 
-pub const SETTINGS: [Setting; 3] = [
-    Setting { name: "zones", round_trip: millis(1), sync: millis(2), rates: &[100, 500, 1_500] },
-    Setting { name: "regions", round_trip: millis(10), sync: millis(2), rates: &[500] },
-    Setting { name: "slow-syncs", round_trip: millis(1), sync: millis(8), rates: &[500] },
+pub const SETTINGS: [Setting; 4] = [
+    Setting { name: "zones", round_trip: millis(1), disk: Delay::parallel(2), rates: &[100, 500, 1_500] },
+    Setting { name: "regions", round_trip: millis(10), disk: Delay::parallel(2), rates: &[500] },
+    Setting { name: "slow-syncs", round_trip: millis(1), disk: Delay::parallel(8), rates: &[500] },
+    Setting { name: "serial-disk", round_trip: millis(1), disk: Delay::serial(8), rates: &[500] },
 ];
 
 const MEMBERS: usize = 3;
@@ -61,48 +62,22 @@ pub fn run(bench: &mut Bench) -> Result {
     Ok(())
 }
 
-/// Runs one of the processes that a measurement starts from this program; `None` if the arguments name none.
-pub fn run_child(arguments: &[String]) -> Option<std::io::Result<()>> {
-    let (first, rest) = arguments.split_first()?;
-    let (role, micros) = first.split_once('=')?;
-    let delay = Duration::from_micros(micros.parse().ok()?);
-    match (role, rest) {
-        (syncs::WRAPPER, [program, arguments @ ..]) => Some(syncs::exec(delay, program, arguments)),
-        (syncs::SUPERVISOR, []) => Some(syncs::supervise(delay)),
-        (bound::ROLE, [log]) => Some(bound::print(delay, log.as_ref())),
-        _ => None,
-    }
-}
-
-/// The first argument of such a process.
-fn role(name: &str, delay: Duration) -> String {
-    format!("{name}={}", delay.as_micros())
-}
-
-/// A folder in memory, which is removed on drop.
-struct MemoryDir(PathBuf);
-
-impl Drop for MemoryDir {
-    fn drop(&mut self) {
-        let _best_effort = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 fn measure(bench: &Bench, side: usize, setting: &Setting) -> Result<Figures> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
-    let dir = MemoryDir(format!("/dev/shm/dolmen-zones-{}", std::process::id()).into());
-    run::make_dir(&dir.0)?;
-    write_certificates(&dir.0).map_err(|error| format!("cannot create certificates: {error}"))?;
+    let dir = bench.data();
+    let mut disks = SlowDisks::mount(&dir, MEMBERS)?;
+    write_certificates(&dir).map_err(|error| format!("cannot create certificates: {error}"))?;
     let mut figures = Figures::new();
     if side == 0 {
-        let mut bound = Command::new(&own);
-        bound.arg(role(syncs::WRAPPER, setting.sync)).arg(&own);
-        figures = figures_of(bound.arg(role(bound::ROLE, setting.round_trip)).arg(dir.0.join("bound")))?;
+        disks.set_delay(setting.disk)?;
+        let bounds = bound::measure(setting.round_trip, &disks.path(0).join("bound"));
+        figures = bounds.map_err(|error| format!("cannot measure the lower bound: {error}"))?;
+        disks.set_delay(Delay::NONE)?;
     }
-    let (cluster, _relays) = start(&bench.servers[side], &own, &dir.0, setting)?;
+    let (cluster, _relays) = start(&bench.servers[side], &dir, &disks, setting)?;
+    disks.set_delay(setting.disk)?;
     for rate in setting.rates {
         let mut client = Command::new(GoBinary::Zones.path());
-        client.arg("-certificates").arg(&dir.0).args(["-endpoints", &cluster.endpoints()]);
+        client.arg("-certificates").arg(&dir).args(["-endpoints", &cluster.endpoints()]);
         client.arg(format!("-rate={rate}")).arg(format!("-duration={}s", SECONDS * bench.request.scale));
         let cpu_us = cluster.cpu_us();
         let mut measured = figures_of(&mut client)?;
@@ -113,13 +88,8 @@ fn measure(bench: &Bench, side: usize, setting: &Setting) -> Result<Figures> {
     Ok(figures)
 }
 
-fn figures_of(command: &mut Command) -> Result<Figures> {
-    let output = run::text(command)?;
-    serde_json::from_str(&output).map_err(|error| format!("unexpected output {output:?}: {error}"))
-}
-
 /// Starts members that reach each other only through relays.
-fn start(server: &Path, wrapper: &Path, dir: &Path, setting: &Setting) -> Result<(Cluster, Vec<Relay>)> {
+fn start(server: &Path, dir: &Path, disks: &SlowDisks, setting: &Setting) -> Result<(Cluster, Vec<Relay>)> {
     let ports = ports::free_ports(3 * MEMBERS)?;
     let peer_port = |member: usize| ports[3 * member + 1];
     let relays = (0..MEMBERS).map(|member| Relay::start(peer_port(member), setting.round_trip));
@@ -130,6 +100,7 @@ fn start(server: &Path, wrapper: &Path, dir: &Path, setting: &Setting) -> Result
     let mut cluster = Cluster::prepare(server, &ports, dir, &["--peer-client-cert-auth"], Some(dir))?;
     for (member, relay) in relays.iter().enumerate() {
         for (flag, value) in [
+            ("--data-dir", disks.path(member).join("data").display().to_string()),
             ("--listen-peer-urls", url(peer_port(member))),
             ("--initial-advertise-peer-urls", url(relay.port)),
             ("--initial-cluster", initial.join(",")),
@@ -139,7 +110,6 @@ fn start(server: &Path, wrapper: &Path, dir: &Path, setting: &Setting) -> Result
         ] {
             cluster.set_flag(member, flag, &value);
         }
-        cluster.wrap(member, wrapper, role(syncs::WRAPPER, setting.sync).as_ref());
     }
     cluster.restart()?;
     // For the work that follows a start, such as allocating log files.

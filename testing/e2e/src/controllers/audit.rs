@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use self::kinds::{KINDS, Kind};
-use super::plane::{self, ControlPlane, PATIENCE};
+use crate::control_plane::{self, ControlPlane, PATIENCE};
 use crate::member::Cluster;
 use crate::run::{self, Result};
 use crate::wait;
@@ -66,7 +66,7 @@ fn draw(mut state: u64) -> Vec<Mistake> {
 }
 
 pub fn run(server: &Path, dir: &Path, seed: u64) -> Result {
-    if plane::skips_without_helm(NAME) {
+    if control_plane::skips_without_helm(NAME) {
         return Ok(());
     }
     println!("to repeat: cargo xtask controllers --only {NAME} --seed {seed}");

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::manifests;
-use super::plane::{ControlPlane, PATIENCE};
+use crate::control_plane::{ControlPlane, PATIENCE};
 use crate::run::{self, Result};
 use crate::wait;
 

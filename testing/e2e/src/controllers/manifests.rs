@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::plane::{ControlPlane, PATIENCE};
 use super::{at_rest, install};
+use crate::control_plane::{ControlPlane, PATIENCE};
 use crate::go::GoBinary;
 use crate::member::Cluster;
 use crate::run::{self, Result};

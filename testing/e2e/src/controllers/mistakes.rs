@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use serde_json::{Value, json};
 
-use super::plane::{self, ControlPlane, PATIENCE};
+use crate::control_plane::{self, ControlPlane, PATIENCE};
 use crate::run::{self, Result};
 use crate::wait;
 
@@ -53,7 +53,7 @@ pub const MISTAKES: &[Mistake] = &[
 
 impl Mistake {
     pub fn run(&self, server: &Path, dir: &Path) -> Result {
-        if self.uses_helm() && plane::skips_without_helm(self.name) {
+        if self.uses_helm() && control_plane::skips_without_helm(self.name) {
             return Ok(());
         }
         let mut plane = ControlPlane::start(server, dir, self.encrypted, &[])?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::plane::ControlPlane;
+use crate::control_plane::ControlPlane;
 use crate::run::Result;
 use crate::wait;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::plane::{self, ControlPlane, PATIENCE};
 use super::{at_rest, install, mistakes};
+use crate::control_plane::{self, ControlPlane, PATIENCE};
 use crate::go::GoBinary;
 use crate::member::Cluster;
 use crate::run::{self, Result};
@@ -14,7 +14,7 @@ use crate::wait;
 pub const NAME: &str = "snapshot-on-etcd";
 
 pub fn run(server: &Path, dir: &Path) -> Result {
-    if plane::skips_without_helm(NAME) {
+    if control_plane::skips_without_helm(NAME) {
         return Ok(());
     }
     run::make_dir(dir)?;

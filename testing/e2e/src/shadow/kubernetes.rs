@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Shadow, TIMEOUT, World, ensure, faults, features, refused};
-use crate::controllers::plane::{ControlPlane, PATIENCE};
+use crate::control_plane::{ControlPlane, PATIENCE};
 use crate::controllers::{at_rest, install};
 use crate::run::{self, Result};
 use crate::wait;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::controllers::plane::ControlPlane;
+use crate::control_plane::ControlPlane;
 use crate::run::{self, Result};
 
 pub const COLLEAGUE: &str = "colleague";

@@ -7,8 +7,8 @@ use dolmen_harness::ports::free_ports;
 use serde_json::json;
 
 use super::{backups, compact, equals, revision, shadow};
+use crate::control_plane::ControlPlane;
 use crate::controllers::install;
-use crate::controllers::plane::ControlPlane;
 use crate::member::Cluster;
 use crate::run::{self, Result};
 use crate::shadow::kubernetes::{delete_namespace, restore, undo_namespace};

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::run::Result;
 
 /// Set inside the namespace.
-const ENTERED: &str = "DOLMEN_E2E_MOUNT_NAMESPACE";
+const ENTERED: &str = "DOLMEN_TEST_MOUNT_NAMESPACE";
 
 /// Restarts the program with the same arguments in a new namespace, where this call then returns. Needs root.
 pub fn enter() -> Result {

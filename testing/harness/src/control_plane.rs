@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use dolmen_harness::member::Cluster;
-use dolmen_harness::ports;
-use dolmen_harness::process::Process;
 use serde_json::{Value, json};
 
+use crate::member::Cluster;
+use crate::ports;
+use crate::process::Process;
 use crate::run::{self, Result};
 
 /// The programs that it needs on `PATH`, each with arguments that only print its version.
@@ -101,6 +101,18 @@ impl ControlPlane {
         controllers.args(["--kubeconfig=kubeconfig", "--secure-port=0", "--root-ca-file=crt"]);
         controllers.args(["--service-account-private-key-file=key", "--flex-volume-plugin-dir=flex"]).args(flags);
         self.spawn(&mut controllers, "controllers.log", "get serviceaccount default")
+    }
+
+    /// Waits until the controller manager has its leader lease.
+    pub fn wait_for_leader_lease(&mut self) -> Result {
+        let controllers = self.processes.get_mut(1).ok_or("the controllers were not started")?;
+        controllers.wait_for_log(PATIENCE, "uccessfully acquired lease")
+    }
+
+    /// If the controller manager has exited, returns its log. It can then be started again.
+    pub fn take_exited_controllers(&mut self) -> Option<String> {
+        self.processes.get_mut(1)?.exit_status()?;
+        Some(self.processes.remove(1).log())
     }
 
     fn write_credentials(&self, url: &str) -> Result {
