@@ -624,6 +624,7 @@ impl Node {
             self.leadership.wake_at(),
             self.proposals.wake_at(),
             self.rounds.wake_at(),
+            self.reads.held_until(now),
             self.notices.wake_at(),
             self.upkeep.wake_at(),
         ];

@@ -1,11 +1,11 @@
 //! Linearizable reads: leadership is confirmed once for all waiting readers, which then wait until everything committed by
 //! then is applied here.
 //!
-//! A read index request confirms all readers that were waiting when it was sent; later ones share the next request. If
-//! there is no answer (no leader, a lost message, an election, or high latency), another request with a new context
-//! follows. All of them remain valid: a late answer still confirms the readers that waited when its request was sent,
-//! and no others. If only the newest one were accepted, a confirmation that takes longer than [`RETRY_NANOS`] would
-//! never arrive. Contexts are never reused, so an answer cannot be attributed to another request (etcd issue 20418).
+//! A read index request confirms all readers that were waiting when it was sent. Later ones share the next request,
+//! which follows the answer, or [`OVERLAP_NANOS`] after the last request if that is sooner. Without new readers, a request
+//! that gets no answer (no leader, a lost message, an election) is repeated after [`RETRY_NANOS`], with a new context.
+//! All requests remain valid: a late answer still confirms the readers that waited when its request was sent, and no
+//! others. Contexts are never reused, so an answer cannot be attributed to another request (etcd issue 20418).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,8 +24,8 @@ pub(crate) struct Waiting<T> {
 pub(crate) struct Reads<T> {
     /// Readers that arrived after the last read index request.
     waiting: VecDeque<Waiting<T>>,
-    /// Unanswered read index requests, oldest first. Bounded by the number sent within a read's timeout, since a
-    /// request is forgotten when all its readers have timed out.
+    /// Unanswered read index requests, oldest first. Bounded by [`MAX_OVERLAPPING`] and the retries within a read's
+    /// timeout, since a request is forgotten when all its readers have timed out.
     asked: VecDeque<ReadIndexRequest<T>>,
     /// When the newest read index request was sent; `None` if the next one is due immediately.
     asked_at: Option<Mono>,
@@ -44,6 +44,12 @@ struct ReadIndexRequest<T> {
 
 /// How long to wait for an answer before asking again, as in etcd.
 const RETRY_NANOS: u64 = 500_000_000;
+/// How long new readers wait for the answer to the last request before they get their own. Where a round trip is
+/// shorter, a member has one request in flight, which many readers share.
+const OVERLAP_NANOS: u64 = 2_000_000;
+/// With this many unanswered requests, new readers wait for an answer or a retry, so that a leader that is slow or
+/// unreachable is not flooded.
+const MAX_OVERLAPPING: usize = 32;
 
 impl<T> Reads<T> {
     /// `first_context` must differ between members, because the leader sees the read index requests of all of them, and
@@ -67,14 +73,18 @@ impl<T> Reads<T> {
         !self.waiting.is_empty()
     }
 
-    /// Whether a read index request is in flight, so that new readers wait for its answer.
-    pub(crate) fn is_asking(&self, now: Mono) -> bool {
-        !self.asked.is_empty() && self.asked_at.is_some_and(|at| now.since(at) < RETRY_NANOS)
+    /// Until when new readers wait for the answer to the last read index request; `None` if they need not wait.
+    pub(crate) fn held_until(&self, now: Mono) -> Option<Mono> {
+        let interval = if self.asked.len() < MAX_OVERLAPPING { OVERLAP_NANOS } else { RETRY_NANOS };
+        let until = Mono(self.asked_at?.0 + interval);
+        (!self.asked.is_empty() && now < until).then_some(until)
     }
 
     /// The context with which to ask raft now, if a read index request is due.
     pub(crate) fn ask(&mut self, now: Mono) -> Option<Bytes> {
-        if self.is_asking(now) || (self.asked.is_empty() && self.waiting.is_empty()) {
+        let needs_retry = !self.asked.is_empty() && self.asked_at.is_none_or(|at| now.since(at) >= RETRY_NANOS);
+        let has_new_readers = self.is_waiting() && self.held_until(now).is_none();
+        if !needs_retry && !has_new_readers {
             return None;
         }
         self.next_context += 1;
@@ -156,7 +166,7 @@ mod tests {
         reads.push("a", Mono::from_millis(1));
         let first = reads.ask(Mono::from_millis(1)).expect("asked");
         reads.push("b", Mono::from_millis(2));
-        assert!(reads.ask(Mono::from_millis(2)).is_none(), "one question at a time");
+        assert!(reads.ask(Mono::from_millis(2)).is_none(), "the first request has only just left");
         let second = reads.ask(Mono::from_millis(600)).expect("asked again");
         assert_ne!(first, second);
         reads.push("c", Mono::from_millis(601));
@@ -183,6 +193,34 @@ mod tests {
     }
 
     #[test]
+    fn a_reader_does_not_wait_for_a_slow_answer_to_earlier_ones() {
+        let mut reads = Reads::new(7);
+        reads.push("a", Mono::from_millis(0));
+        let first = reads.ask(Mono::from_millis(0)).expect("asked");
+        assert_eq!(reads.held_until(Mono::from_millis(1)), Some(Mono::from_millis(2)));
+        assert!(reads.ask(Mono::from_millis(3)).is_none(), "nobody new has come");
+        reads.push("b", Mono::from_millis(4));
+        let second = reads.ask(Mono::from_millis(4)).expect("asked beside the first request");
+        reads.answered(&first, Index::new(5));
+        assert_eq!(ready(&mut reads, Index::new(9)), ["a"]);
+        reads.answered(&second, Index::new(6));
+        assert_eq!(ready(&mut reads, Index::new(9)), ["b"]);
+    }
+
+    #[test]
+    fn a_silent_leader_gets_few_requests() {
+        let mut reads = Reads::new(7);
+        let mut contexts = Vec::new();
+        for now in (0..2_000).map(Mono::from_millis) {
+            reads.push("a", now);
+            contexts.extend(reads.ask(now));
+        }
+        assert_eq!(contexts.len(), MAX_OVERLAPPING + 3);
+        reads.answered(&contexts[contexts.len() - 1], Index::new(1));
+        assert!(reads.ask(Mono::from_millis(2_000)).is_some());
+    }
+
+    #[test]
     fn confirmations_that_take_longer_than_the_retry_arrive() {
         // The round trip takes 1.3 s, and a reader arrives every 100 ms.
         let mut reads = Reads::new(7);
@@ -197,10 +235,10 @@ mod tests {
                 reads.answered(&context, Index::new(1));
             }
             for waiting in reads.ready(Index::new(1)) {
-                assert!(Mono::from_millis(now).since(waiting.since) <= 1_900_000_000, "at {now}");
+                assert!(Mono::from_millis(now).since(waiting.since) <= 1_300_000_000, "at {now}");
                 answered += 1;
             }
-            assert!(reads.asked.len() <= 3);
+            assert!(reads.asked.len() <= 13);
         }
         assert!(answered > 170, "{answered}");
     }

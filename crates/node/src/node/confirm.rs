@@ -9,8 +9,7 @@ use super::Node;
 use super::context::{Context, MAX_BATCH_DELAY_NANOS};
 use crate::request::{Reply, ReplyAddress, RequestError};
 
-/// Number of followers' read index requests that may wait for a round. A follower has one at a time, and repeats it
-/// after half a second.
+/// Number of followers' read index requests that may wait for a round. Further ones begin a round of their own.
 const MAX_FORWARDED_READS: usize = 1024;
 
 /// Requests that wait for confirmed leadership.

@@ -17,7 +17,7 @@ pub struct DeferrableInputs {
     answers: bool,
     /// New proposals are being collected into a batch, and a wake-up of the node is already scheduled for it.
     proposals: bool,
-    /// Readers have to wait for the answer to the last read index request.
+    /// New readers have to wait for the next read index request, and a wake-up of the node is scheduled for it.
     reads: bool,
 }
 
@@ -67,7 +67,7 @@ impl Node {
                 && status.commit <= self.raft.storage().last_index()
                 && !self.log.holds_jobs(),
             proposals: is_steady && self.proposals.wake_at().is_some(),
-            reads: is_steady && self.reads.is_asking(self.cx.now),
+            reads: is_steady && self.reads.held_until(self.cx.now).is_some(),
             answers: is_steady
                 && status.role == Role::Leader
                 && status.commit == last
