@@ -1,10 +1,11 @@
 //! Reads committed entries while the log is being written, for members that need entries no longer held in memory.
 
 use std::collections::VecDeque;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dolmen_env::{Disk, OpenMode};
+use dolmen_env::{Disk, DiskFile, OpenMode};
 use dolmen_proto::raftpb::{Entry, HardState};
 use dolmen_proto::walpb::Snapshot;
 use dolmen_types::{Index, LogPosition, Term};
@@ -13,6 +14,9 @@ use prost::Message as _;
 use crate::error::{Context, WalError};
 use crate::names::{self, SegmentName};
 use crate::record::{self, InvalidRecord, Record, RecordKind};
+
+/// Bytes that are read at a time, unless a record is larger.
+const WINDOW_BYTES: u64 = 256 << 10;
 
 /// Reads a log from a given entry on, one batch at a time. It takes no lock and keeps no file open between calls.
 pub struct LogReader {
@@ -57,16 +61,8 @@ impl LogReader {
         while !self.has(bytes) {
             let path = name.path(&self.dir);
             let file = self.disk.open(&path, OpenMode::Read).context("open", &path)?;
-            let segment = file.map(file.len().context("read", &path)?).context("map", &path)?;
-            let stopped = loop {
-                match record::decode(&segment, name.seq, offset) {
-                    Ok(record) if record.synced.is_none() || !self.take(&record) => return Ok(None),
-                    Ok(record) => offset += record.frame_len,
-                    Err(bad) => break bad,
-                }
-                if self.has(bytes) {
-                    break InvalidRecord::End;
-                }
+            let Some(stopped) = self.read_segment(&*file, name.seq, &mut offset, bytes).context("read", &path)? else {
+                return Ok(None);
             };
             // The last segment may end in a record that is being written: the next call begins there.
             match segments.iter().find(|next| next.seq == name.seq + 1) {
@@ -77,6 +73,44 @@ impl LogReader {
         }
         self.place = Some((name, offset));
         Ok(self.drain_committed(bytes))
+    }
+
+    /// Takes records from `offset` on until `bytes` are waiting, and returns why it stopped; `None` as [`LogReader::read`].
+    /// The file is not mapped, because the log may truncate its last segment at any time.
+    fn read_segment(
+        &mut self,
+        file: &dyn DiskFile,
+        seq: u64,
+        offset: &mut u64,
+        bytes: usize,
+    ) -> io::Result<Option<InvalidRecord>> {
+        let mut window = Vec::new();
+        loop {
+            let (start, left) = (*offset, file.len()?.saturating_sub(*offset));
+            window.resize(left.min(WINDOW_BYTES.max(window.len() as u64)) as usize, 0);
+            match file.read_exact_at(&mut window, start) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && file.len()? < start + left => continue,
+                result => result?,
+            }
+            let stopped = loop {
+                match record::decode_first(&window[(*offset - start) as usize..], seq, *offset) {
+                    Ok(record) if record.synced.is_none() || !self.take(&record) => return Ok(None),
+                    Ok(record) => *offset += record.frame_len,
+                    Err(bad) => break bad,
+                }
+                if self.has(bytes) {
+                    return Ok(Some(InvalidRecord::End));
+                }
+            };
+            let ends_window = matches!(stopped, InvalidRecord::End | InvalidRecord::Short | InvalidRecord::Overlong);
+            if !ends_window || window.len() as u64 == left {
+                return Ok(Some(stopped));
+            }
+            if *offset == start {
+                // One record is larger than the window.
+                window.resize(2 * window.len(), 0);
+            }
+        }
     }
 
     /// Whether committed entries of at least that many bytes are waiting.

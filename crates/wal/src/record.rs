@@ -235,6 +235,11 @@ impl InvalidRecord {
 /// Decodes the record at `offset` of segment `seq`, whose content is `segment`.
 pub(crate) fn decode(segment: &[u8], seq: u64, offset: u64) -> Result<Record<'_>, InvalidRecord> {
     let rest = usize::try_from(offset).ok().and_then(|start| segment.get(start..)).ok_or(InvalidRecord::End)?;
+    decode_first(rest, seq, offset)
+}
+
+/// Like [`decode`], with only the content from `offset` on.
+pub(crate) fn decode_first(rest: &[u8], seq: u64, offset: u64) -> Result<Record<'_>, InvalidRecord> {
     let Some((header, body)) = rest.split_first_chunk::<FRAME>() else {
         return Err(if rest.iter().all(|byte| *byte == 0) { InvalidRecord::End } else { InvalidRecord::Short });
     };

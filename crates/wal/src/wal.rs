@@ -36,9 +36,15 @@ const MARKED_SEGMENTS: usize = 3;
 const GROWTH_DIVISOR: u64 = 64;
 /// A segment that is allocated as it is written grows by this fraction of a whole one at a time.
 const ALLOCATION_DIVISOR: u64 = 256;
+/// Zeros are written ahead of the appends in pieces of this fraction of a segment; see [`Wal::write_zeros_ahead`].
+const ZEROS_DIVISOR: u64 = 64;
+/// Only if a piece of zeros would hold this many appends like the last.
+const APPENDS_PER_ZEROS: u64 = 16;
 
 /// Appends that are written together end at this many bytes, which bounds the memory for encoding them.
 const WRITE_BYTES: usize = 1 << 20;
+
+static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
 /// Size parameters of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +113,8 @@ pub struct Wal {
     progress: Arc<AtomicU64>,
     written: u64,
     synced: u64,
+    /// Up to where the tail has been filled with zeros.
+    zeroed: u64,
     /// Index of the last entry below `synced`, for the slots, which also record the term and the chain there.
     durable_index: Index,
     durable_term: Term,
@@ -230,6 +238,7 @@ impl Wal {
             progress: Arc::default(),
             written: head,
             synced: head,
+            zeroed: 0,
             durable_index: Index::ZERO,
             durable_term: Term::ZERO,
             dirty: false,
@@ -319,6 +328,7 @@ impl Wal {
             progress: Arc::default(),
             written: end,
             synced: end,
+            zeroed: 0,
             durable_index: last_index,
             durable_term: Term::new(recovered.hard_state.term),
             durable_chain: chain,
@@ -847,12 +857,31 @@ impl Wal {
     fn write(&mut self) -> Result<(), WalError> {
         self.allocate(self.written + self.encoder.buffer.len() as u64, Need::Required)
             .inspect_err(|_| self.failed = true)?;
-        if let Err(source) = self.tail.write_all_at(&self.encoder.buffer, self.written) {
+        let end = self.written + self.encoder.buffer.len() as u64;
+        let result = self.tail.write_all_at(&self.encoder.buffer, self.written);
+        if let Err(source) = result.and_then(|()| self.write_zeros_ahead(end)) {
             self.failed = true;
             let context = format!("cannot write {}", self.tail_name().path(&self.dir).display());
             return Err(WalError::Io { context, source });
         }
-        self.written += self.encoder.buffer.len() as u64;
+        self.written = end;
+        Ok(())
+    }
+
+    /// Writes zeros over the allocated space after an append that ends at `end`, which changes no content. The first
+    /// write to an allocated block makes its sync commit the file system's journal, and so take about three times as
+    /// long. With zeros, one sync does that for many later appends. Large appends would only be written twice.
+    fn write_zeros_ahead(&mut self, end: u64) -> io::Result<()> {
+        let piece = self.options.segment_bytes / ZEROS_DIVISOR;
+        if end <= self.zeroed || end - self.written > piece / APPENDS_PER_ZEROS {
+            return Ok(());
+        }
+        self.zeroed = self.tail_segment().bytes.min(end + piece);
+        // One large write would leave large pages in the cache, which every small append and sync would have to walk.
+        for offset in (end..self.zeroed).step_by(ZEROS.len()) {
+            let len = (self.zeroed - offset).min(ZEROS.len() as u64);
+            self.tail.write_all_at(&ZEROS[..len as usize], offset)?;
+        }
         Ok(())
     }
 
@@ -893,6 +922,7 @@ impl Wal {
         self.disk.sync_dir(&self.dir).context("sync", &self.dir)?;
         self.tail = file;
         self.grow_until = 0;
+        self.zeroed = 0;
         self.segments.push_back(Segment { name, bytes: allocated, lock: Some(lock) });
         self.written = self.encoder.buffer.len() as u64;
         self.synced = self.written;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{History, Rec, arc, create, dir, entries, entry, new_disk, open, open_newest, snapshot, state};
+use common::{History, IDS, Rec, arc, create, dir, entries, entry, new_disk, open, open_newest, snapshot, state};
 use dolmen_env::{Disk, Fault, PowerLoss, RealDisk};
 use dolmen_proto::raftpb::{ConfState, Entry, HardState};
 use dolmen_proto::walpb::Snapshot;
@@ -652,4 +652,48 @@ fn a_log_is_founding_until_it_holds_anything_of_a_later_term() {
         (4..200).try_for_each(|index| wal.append(None, &entries(index, index, 1, 100)).and_then(|()| wal.sync()))
     };
     assert!(!is_founding_after(&fill_segments));
+}
+
+#[test]
+fn a_reader_returns_entries_of_any_size() {
+    let disk = new_disk(1);
+    let mut wal = Wal::create(arc(&disk), dir(), IDS, WalOptions { segment_bytes: 4 << 20 }).unwrap();
+    let sizes = [100_000, 200_000, 10, 1_100_000, 300_000].into_iter().cycle();
+    let written: Vec<Entry> = (1..=20).zip(sizes).map(|(index, len)| entry(index, 1, len)).collect();
+    for entry in &written {
+        wal.append(Some(&state(1, 1, entry.index)), std::slice::from_ref(entry)).unwrap();
+        wal.sync().unwrap();
+    }
+    assert!(wal.segments() > 1);
+    for bytes in [1, 1 << 20, 1 << 30] {
+        let mut reader = LogReader::new(arc(&disk), dir().to_owned(), Index::ZERO);
+        let read = std::iter::from_fn(|| reader.read(bytes).unwrap()).flat_map(|stretch| stretch.entries);
+        assert!(read.eq(written.iter().cloned()), "{bytes} bytes at a time");
+    }
+}
+
+#[test]
+fn small_appends_write_zeros_ahead_within_the_segment() {
+    const SEGMENT: usize = 64 << 16;
+    const PIECE: usize = SEGMENT / 64;
+    let disk = new_disk(1);
+    let mut wal = Wal::create(arc(&disk), dir(), IDS, WalOptions { segment_bytes: SEGMENT as u64 }).unwrap();
+    // Allocated space reads as zeros too, so mark it.
+    let path = dir().join("0000000000000000-0000000000000000.wal");
+    let file = disk.open(&path, dolmen_env::OpenMode::ReadWrite).unwrap();
+    file.write_all_at(&vec![0xee; SEGMENT - 1000], 1000).unwrap();
+    let mut index = 0;
+    let mut written_after = |len: usize| {
+        index += 1;
+        wal.append(None, &[entry(index, 1, len)]).unwrap();
+        let bytes = disk.read(&path).unwrap();
+        assert_eq!(bytes.len(), SEGMENT);
+        bytes.iter().rposition(|byte| *byte != 0xee).unwrap()
+    };
+    assert!(written_after(10_000) < 11_000, "a large append writes only itself");
+    let first = written_after(1_000);
+    assert!((PIECE + 11_000..PIECE + 12_000).contains(&first), "{first}");
+    assert_eq!(written_after(1_000), first, "one piece serves many appends");
+    written_after(SEGMENT - PIECE / 2);
+    assert_eq!(written_after(1_000), SEGMENT - 1);
 }
