@@ -192,6 +192,12 @@ pub(crate) fn id_of(object: &str) -> Option<&str> {
     name.strip_suffix(".json").or_else(|| name.strip_suffix(encrypt::SUFFIX))
 }
 
+/// Whether `id` has the form of a base's id. Other names in the repository's folders are the operator's.
+pub(crate) fn is_id(id: &str) -> bool {
+    let has_padded_revision = id.split_once('-').is_some_and(|(revision, _)| revision.len() >= 12);
+    has_padded_revision && generation_and_revision(id).is_some() && !id.contains('/')
+}
+
 /// The generation and the revision in the id of a base.
 pub(crate) fn generation_and_revision(id: &str) -> Option<(u64, i64)> {
     let mut parts = id.split('-');

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::repository::Repository;
+use crate::storage::objects::Listed;
 
 /// A successful drill: a state was restored and started as a member, and had the expected `HashKV`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,8 +63,12 @@ impl Drill {
         format!("drill/{}-{}-{}", self.time_ms, self.took_ms, self.revision)
     }
 
-    fn parse(object: &str) -> Option<Self> {
-        let parts: Vec<&str> = object.strip_prefix("drill/")?.split('-').collect();
+    /// `None` for a file of the operator, even one that is named after a date.
+    fn parse(object: &Listed) -> Option<Self> {
+        if object.bytes > 0 {
+            return None;
+        }
+        let parts: Vec<&str> = object.name.strip_prefix("drill/")?.split('-').collect();
         let [time, took, revision] = parts[..] else { return None };
         Some(Self { revision: revision.parse().ok()?, time_ms: time.parse().ok()?, took_ms: took.parse().ok()? })
     }
@@ -76,7 +81,7 @@ impl Repository {
     /// Errors of the object store.
     pub fn last_drill(&self) -> Result<Option<Drill>, Error> {
         let listed = self.objects.list("drill")?;
-        let drills = listed.iter().filter_map(|object| Drill::parse(&object.name));
+        let drills = listed.iter().filter_map(Drill::parse);
         // Where records cannot be deleted, one from a clock that was ahead would otherwise hide all later ones.
         let now_ms = RealClock::unix_millis();
         Ok(drills.min_by_key(|drill| drill.time_ms.abs_diff(now_ms)))
@@ -89,8 +94,8 @@ impl Repository {
     pub fn remember(&self, drill: &Drill) -> Result<(), Error> {
         let before = self.objects.list("drill")?;
         self.objects.put(&drill.object(), Bytes::new())?;
-        let before = before.into_iter().map(|object| object.name).filter(|name| *name != drill.object());
-        let _kept = self.objects.delete_all(before.collect())?;
+        let earlier = before.into_iter().filter(|object| Drill::parse(object).is_some_and(|other| other != *drill));
+        let _kept = self.objects.delete_all(earlier.map(|object| object.name).collect())?;
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::format::manifest::Base;
+use crate::format::manifest::{self, Base};
 use crate::repository::Repository;
 
 pub(crate) const LABELLED: &str = "labelled";
@@ -69,6 +69,7 @@ impl Repository {
 
     pub(crate) fn marks(&self) -> Result<Marks, Error> {
         let marks = self.objects.list(LABELLED)?.into_iter().chain(self.objects.list(RELEASED)?);
-        Ok(Marks(marks.map(|mark| mark.name).collect()))
+        let is_mark = |name: &String| name.split_once('/').is_some_and(|(_, id)| manifest::is_id(id));
+        Ok(Marks(marks.map(|mark| mark.name).filter(is_mark).collect()))
     }
 }

@@ -30,7 +30,7 @@ impl Repository {
         let store_ms = own.map_or_else(RealClock::unix_millis, |own| own.written_ms);
         let done: HashSet<&str> = listed.iter().filter_map(|object| object.name.strip_prefix(DONE)).collect();
         let mut stale = Vec::new();
-        for other in listed.iter().filter(|other| other.name != guard.name) {
+        for other in listed.iter().filter(|other| other.name != guard.name && is_from_dolmen(&other.name)) {
             let is_expired = other.written_ms.abs_diff(store_ms) > LOCK_TTL_MS + SKEW_MS;
             if is_expired || Process::parse(&other.name).is_some_and(|process| has_left(process, &other.name)) {
                 stale.push(other.name.clone());
@@ -92,6 +92,13 @@ static HELD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 fn held() -> MutexGuard<'static, BTreeSet<String>> {
     HELD.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether an object in `busy/` is an announcement, its withdrawal or a probe. Anything else is the operator's.
+fn is_from_dolmen(name: &str) -> bool {
+    let has_own_prefix = announced(name).is_some() || name.starts_with(DONE) || name.starts_with("busy/probe-");
+    let random = name.rsplit('-').next().unwrap_or_default();
+    has_own_prefix && random.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// The part of an announcement's name after the role.

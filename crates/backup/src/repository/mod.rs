@@ -345,6 +345,7 @@ impl Repository {
     /// The ids of bases that were removed on purpose, as long as a mark or a later base may refer to them.
     pub(crate) fn pruned(&self) -> Result<BTreeSet<String>, Error> {
         let listed = self.objects.list("pruned")?;
-        Ok(listed.iter().filter_map(|object| Some(object.name.strip_prefix("pruned/")?.to_owned())).collect())
+        let ids = listed.iter().filter_map(|object| object.name.strip_prefix("pruned/"));
+        Ok(ids.filter(|id| manifest::is_id(id)).map(str::to_owned).collect())
     }
 }
