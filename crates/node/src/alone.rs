@@ -123,7 +123,11 @@ pub(crate) fn accept_older_log(disk: &dyn Disk, layout: &Layout, has_flag: bool)
     if has_flag && !marker.is_flag_left_in_place()? {
         marker.update(true)?;
     }
-    marker.is_set()
+    if !marker.is_set()? {
+        return Ok(false);
+    }
+    marker.incomplete().set()?;
+    Ok(true)
 }
 
 /// Whether [`accept_incomplete_log`] has accepted the loss of the log's last entries, and the member is not yet the

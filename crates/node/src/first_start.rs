@@ -24,11 +24,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dolmen_env::Disk;
-use dolmen_machine::{Machine, Member};
+use dolmen_machine::Member;
 use dolmen_types::{ClusterId, MemberId};
 use dolmen_wal::Wal;
 
-use crate::start::{Layout, StartError, is_initialized, lock};
+use crate::start::{Layout, StartError, is_initialized, lock, open_machine};
 
 /// A member's earlier state, according to its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub fn past(disk: &Arc<dyn Disk>, layout: &Layout, machine: &dolmen_machine::Con
         return Ok(Past::Member);
     }
     let _lock = lock(&**disk, layout)?;
-    let machine = Machine::open(Arc::clone(disk), &layout.store(), machine.clone())?;
+    let machine = open_machine(disk, layout, machine)?;
     let members: Vec<Member> = machine.membership().members.values().cloned().collect();
     // A start that was interrupted before any member was known still left a log, which remembers the votes.
     Ok(if members.is_empty() {
@@ -73,7 +73,7 @@ pub fn known_members(
     machine: &dolmen_machine::Config,
 ) -> Result<Vec<Member>, StartError> {
     let _lock = lock(&**disk, layout)?;
-    let machine = Machine::open(Arc::clone(disk), &layout.store(), machine.clone())?;
+    let machine = open_machine(disk, layout, machine)?;
     Ok(machine.membership().members.values().cloned().collect())
 }
 

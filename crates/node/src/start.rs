@@ -121,6 +121,12 @@ pub enum StartError {
     )]
     MissingLog { applied: Index, dir: PathBuf },
     #[error(
+        "the write-ahead log in {wal} continues from data at index {index}, but {member} has neither a store nor \
+         snap/db: check --data-dir and that the data's disk is mounted, bring the files back, or remove the member from \
+         its cluster and start it again with an empty data directory and log"
+    )]
+    MissingStore { index: Index, member: PathBuf, wal: PathBuf },
+    #[error(
         "the first start of {dir} was interrupted, and its member list differs from the one configured now: remove \
          {dir}, which has no data yet, or start with the original --initial-cluster and --initial-cluster-token"
     )]
@@ -208,10 +214,10 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
     let lock = lock(&*disk, layout)?;
     disk.create_dir_all(&layout.snap()).map_err(directory)?;
     refuse_foreign(&*disk, layout)?;
-    remove_leftovers(&*disk, layout).map_err(directory)?;
+    remove_received_snapshots(&*disk, layout).map_err(directory)?;
 
     let metadata = Metadata { node_id: config.member_id, cluster_id: config.cluster_id };
-    let mut machine = Machine::open(disk.clone(), &layout.store(), options.machine.clone())?;
+    let mut machine = open_machine(&disk, layout, &options.machine)?;
     if !is_initialized(&*disk, layout)? {
         // With a new log, the votes of the member that filled this store would be forgotten.
         if machine.applied() > Index::ZERO {
@@ -220,6 +226,8 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
         drop(Wal::create(disk.clone(), layout.log(), metadata, options.wal)?);
     }
     let (wal, begin) = open_log(&disk, options, &config, &mut machine, now)?;
+    // Only now is it proven that the store and the log have everything, and that these files are not needed.
+    machine.store_mut().log().remove_orphans().map_err(OpenError::from)?;
     let shared = Shared::new(config.member_id, config.cluster_id, config.incarnation, config.role, &machine);
     let InitialRaftState { storage, hard_state, marked } = begin;
     let raft = RawNode::new(&raft_config(&config, machine.applied()), storage)
@@ -230,6 +238,24 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
         Parts { raft, machine, hard_state, marked, shared, disk, log, log_progress: wal.progress(), now },
     );
     Ok(Started { node, wal, lock })
+}
+
+/// Opens the store, or creates it. A log that records a snapshot cannot replace a missing store: the log of a restore
+/// has none of the restored keys, and that of a rescue lacks its jump in revision.
+pub(crate) fn open_machine(
+    disk: &Arc<dyn Disk>,
+    layout: &Layout,
+    config: &dolmen_machine::Config,
+) -> Result<Machine, StartError> {
+    let store = layout.store();
+    let has_store = disk.exists(&store).map_err(|source| StartError::Directory { dir: store.clone(), source })?;
+    if !has_store && is_initialized(&**disk, layout)? {
+        let index = Wal::snapshots(&**disk, layout.log())?.last().map_or(Index::ZERO, |mark| mark.position().index);
+        if index > Index::ZERO {
+            return Err(StartError::MissingStore { index, member: layout.member.clone(), wal: layout.wal.clone() });
+        }
+    }
+    Ok(Machine::open(disk.clone(), &store, config.clone())?)
 }
 
 /// The state from which raft continues.
@@ -419,11 +445,14 @@ fn refuse_foreign(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
     }
 }
 
-/// Removes partial and unused received snapshots.
-fn remove_leftovers(disk: &dyn Disk, layout: &Layout) -> std::io::Result<()> {
+/// Removes the snapshots that Dolmen has received and not used: `receiving-<index>-<number>` and
+/// `<index>-<number>.snap.db`. etcd's `<index>.snap.db` may be the only copy of its data.
+fn remove_received_snapshots(disk: &dyn Disk, layout: &Layout) -> std::io::Result<()> {
     let snap = layout.snap();
     for name in disk.read_dir(&snap)? {
-        if name.ends_with(".snap.db") || name.starts_with("tmp") || name.ends_with(".tmp") {
+        let stem = name.strip_prefix("receiving-").or_else(|| name.strip_suffix(".snap.db"));
+        let Some((index, number)) = stem.and_then(|stem| stem.split_once('-')) else { continue };
+        if index.len() == 16 && u64::from_str_radix(index, 16).is_ok() && number.parse::<u64>().is_ok() {
             disk.remove_file(&snap.join(name))?;
         }
     }

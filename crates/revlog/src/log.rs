@@ -1,7 +1,7 @@
 //! The writer: appends to memory, hands out disk work, and takes its results.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -26,7 +26,7 @@ use crate::record::{NewRecord, Slot, fits};
 use crate::recovery;
 use crate::segment::{FILE_HEADER, MAX_FILE, Segment};
 use crate::slots::STEP;
-use crate::store::Store;
+use crate::store::{Store, unlink};
 use crate::tables::Tables;
 use crate::{Batch, Error, Hint, Options};
 
@@ -50,7 +50,8 @@ pub struct LastCompaction {
     pub before: Option<i64>,
 }
 
-/// The only writer of the log. It does no file I/O itself, except in [`Log::open`], [`Log::install`] and [`Log::close`].
+/// The only writer of the log. It does no file I/O itself, except in [`Log::open`], [`Log::remove_orphans`],
+/// [`Log::install`] and [`Log::close`].
 ///
 /// Invariants: revisions increase throughout the log, and the MANIFEST names one growing file, to which at most one job
 /// writes. [`Durability`], [`Garbage`] and [`History`] document their own.
@@ -90,6 +91,8 @@ pub struct Log {
     pub(crate) reclaim: ReclaimState,
     pub(crate) jobs: Jobs,
     pub(crate) deferred_drops: DeferredDrops,
+    /// See [`Log::remove_orphans`].
+    orphans: Vec<PathBuf>,
 }
 
 /// The jobs that are running, and the conditions for the next ones.
@@ -233,6 +236,7 @@ impl Log {
             published: Arc::new(Published::new(state)),
             generation: 0,
             epoch: opened.manifest.epoch,
+            orphans: opened.orphans,
             tables: tip.tables,
             term: tip.term,
             compact: tip.compact,
@@ -263,6 +267,20 @@ impl Log {
         let recovered = Recovered { last_compaction, ..log.recovered() };
         log.measure();
         Ok((log, recovered))
+    }
+
+    /// Removes the segments that the MANIFEST did not name when the store was opened. After a crash, those are unfinished
+    /// or replaced files. But beside a MANIFEST from an older copy they hold the newest data, so call this only once the
+    /// raft log has proven to continue the store.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn remove_orphans(&mut self) -> Result<(), Error> {
+        if self.orphans.is_empty() {
+            return Ok(());
+        }
+        unlink(&*self.store.disk, &std::mem::take(&mut self.orphans))?;
+        self.store.sync_dir()
     }
 
     pub(crate) fn generation(&self) -> u64 {

@@ -18,7 +18,7 @@ use crate::log::LastCompaction;
 use crate::manifest::{self, Manifest, SegmentEntry};
 use crate::record::Slot;
 use crate::segment::{Content, FILE_HEADER, MAX_FILE, Segment, check_header, file_id};
-use crate::store::{Current, LOCK, MANIFEST, Store, Trash, is_full, unlink};
+use crate::store::{Current, LOCK, MANIFEST, Store, Trash, is_full};
 use crate::tables::Tables;
 use crate::{Error, Options};
 
@@ -28,6 +28,8 @@ pub(crate) struct Opened {
     pub manifest: Manifest,
     pub sealed: Vec<Arc<Segment>>,
     pub tip: Tip,
+    /// See [`crate::Log::remove_orphans`].
+    pub orphans: Vec<PathBuf>,
 }
 
 /// The content of the active file.
@@ -48,7 +50,7 @@ pub(crate) struct Tip {
 }
 
 /// Opens the store: the MANIFEST, then the sealed segments that it names, then the active file. The result is written to a
-/// new MANIFEST before any file is removed.
+/// new MANIFEST. No file is removed.
 pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<Opened, Error> {
     disk.create_dir_all(dir).map_err(Error::io(dir, "create the directory"))?;
     let lock = match disk.lock(&dir.join(LOCK)) {
@@ -70,6 +72,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<
         current: Mutex::new(Current { manifest: Manifest::default(), generation: 0 }),
         _lock: lock,
     };
+    let mut orphans = Vec::new();
     let (manifest, sealed, tip) = match found {
         None => {
             let (manifest, tip) = create(&store)?;
@@ -82,13 +85,15 @@ pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<
             for (entry, segment) in manifest.segments.iter_mut().zip(&sealed) {
                 *entry = SegmentEntry::of(segment, std::mem::take(&mut entry.dead));
             }
-            renew_manifest(&store, &mut manifest, &tip, &names)?;
+            if renew_manifest(&store, &mut manifest, &tip)? {
+                orphans = orphans_of(&store, &manifest, &names);
+            }
             (manifest, sealed, tip)
         }
     };
     store.current.get_mut().manifest = manifest.clone();
     let sealed = sealed.into_iter().map(Arc::new).collect();
-    Ok(Opened { store: Arc::new(store), manifest, sealed, tip })
+    Ok(Opened { store: Arc::new(store), manifest, sealed, tip, orphans })
 }
 
 /// Opens the sealed segments named in the MANIFEST, and checks them against it.
@@ -407,11 +412,11 @@ pub(crate) fn follows(stamp: &Stamp, before: Option<&Stamp>, epoch: u64) -> bool
     }
 }
 
-/// Writes a new MANIFEST, then removes files that a crash has left behind.
+/// Writes a new MANIFEST; false if there is no space for it.
 ///
-/// The order matters: the rename that created the current MANIFEST may not be durable, and may never be if its sync failed.
+/// The rename that created the current MANIFEST may not be durable, and may never be if its sync failed.
 /// Files named by an older MANIFEST must not be removed before a newer one is certainly durable.
-fn renew_manifest(store: &Store, manifest: &mut Manifest, tip: &Tip, names: &[String]) -> Result<(), Error> {
+fn renew_manifest(store: &Store, manifest: &mut Manifest, tip: &Tip) -> Result<bool, Error> {
     let mut next = manifest.clone();
     next.epoch += 1;
     (next.active, next.durable_seq) = (tip.active.id, tip.seq);
@@ -420,28 +425,19 @@ fn renew_manifest(store: &Store, manifest: &mut Manifest, tip: &Tip, names: &[St
     match store.write_manifest(&next) {
         Ok(()) => {
             *manifest = next;
-            drop_orphans(store, manifest, names)
+            Ok(true)
         }
         // The disk is completely full. With the old MANIFEST, the store can at least be read: the truncation after the last
         // frame is durable, and a new epoch would not add anything else.
-        Err(error) if is_full(&error) && tip.active.id == manifest.active => Ok(()),
+        Err(error) if is_full(&error) && tip.active.id == manifest.active => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// Removes files that a crash has left behind: outputs that were never committed, and sources that were replaced.
-fn drop_orphans(store: &Store, manifest: &Manifest, names: &[String]) -> Result<(), Error> {
+/// The segment files that the MANIFEST does not name.
+fn orphans_of(store: &Store, manifest: &Manifest, names: &[String]) -> Vec<PathBuf> {
     let known = |id: u64| id == manifest.active || manifest.segments.iter().any(|segment| segment.id == id);
-    let orphans: Vec<_> = names
-        .iter()
-        .filter(|name| file_id(name).is_some_and(|id| !known(id)))
-        .map(|name| store.dir.join(name))
-        .collect();
-    if orphans.is_empty() {
-        return Ok(());
-    }
-    unlink(&*store.disk, &orphans)?;
-    store.sync_dir()
+    names.iter().filter(|name| file_id(name).is_some_and(|id| !known(id))).map(|name| store.dir.join(name)).collect()
 }
 
 #[cfg(test)]

@@ -32,7 +32,9 @@ impl From<StartError> for Failure {
             StartError::Wal(WalError::Replaced { .. } | WalError::OtherOwner { .. }) | StartError::OlderLog { .. } => {
                 (Reason::WrongWal, true)
             }
-            StartError::Wal(WalError::Vanished { .. }) | StartError::Machine(_) => (Reason::DataDirectory, true),
+            StartError::Wal(WalError::Vanished { .. }) | StartError::MissingStore { .. } | StartError::Machine(_) => {
+                (Reason::DataDirectory, true)
+            }
             _ => (Reason::DataDirectory, false),
         };
         Self { reason, text: explained(&error), code: code(&error, of_data) }

@@ -534,6 +534,18 @@ fn a_log_that_is_older_than_the_store_is_refused() {
 }
 
 #[test]
+fn segments_that_the_manifest_lacks_are_removed_only_after_the_log_is_accepted() {
+    for (disk, is_accepted) in [(with_tail(2), true), (with_older_log(2), false)] {
+        let store = Path::new("/data/member/store");
+        let segment = disk.read_dir(store).expect("a store").into_iter().find(|name| name.ends_with(".seg"));
+        let unnamed = store.join(format!("1{}", &segment.expect("a segment")[1..]));
+        disk.write_atomic(&unnamed, b"newer").expect("a good disk");
+        assert_eq!(start(1, &disk).is_ok(), is_accepted);
+        assert_eq!(disk.exists(&unnamed).expect("a good disk"), !is_accepted);
+    }
+}
+
+#[test]
 fn an_older_log_starts_without_syncs_or_as_the_only_member() {
     let usual = common::options(found(FOUNDED), dolmen_revlog::Options::default(), 2048);
     let unsynced = StartOptions { is_unsynced: true, ..usual.clone() };

@@ -41,7 +41,9 @@ fn dead_of(record: fn(i64) -> NewRecord, compact: i64) -> Vec<Revision> {
 }
 
 fn open(disk: &SimDisk, options: Options) -> Log {
-    Log::open(Arc::new(disk.clone()), &dir(), options).unwrap().0
+    let (mut log, _) = Log::open(Arc::new(disk.clone()), &dir(), options).unwrap();
+    log.remove_orphans().unwrap();
+    log
 }
 
 /// A store whose compaction is durable and marked, and that has not been rewritten yet.

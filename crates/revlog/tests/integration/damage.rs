@@ -47,7 +47,9 @@ struct Made {
 }
 
 fn open(disk: &SimDisk) -> Result<(Log, dolmen_revlog::Recovered), Error> {
-    Log::open(Arc::new(disk.clone()), &dir(), small())
+    let (mut log, recovered) = Log::open(Arc::new(disk.clone()), &dir(), small())?;
+    log.remove_orphans()?;
+    Ok((log, recovered))
 }
 
 /// A store with two kinds of sealed segments, a marked record that is kept, and an active file of several frames.

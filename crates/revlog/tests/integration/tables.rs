@@ -15,7 +15,9 @@ const MINUTE: Mono = Mono(60_000_000_000);
 const WRITE_BYTES: u64 = 340;
 
 fn open(disk: &SimDisk) -> Result<Log, Error> {
-    Ok(Log::open(Arc::new(disk.clone()), &dir(), small())?.0)
+    let (mut log, _) = Log::open(Arc::new(disk.clone()), &dir(), small())?;
+    log.remove_orphans()?;
+    Ok(log)
 }
 
 fn change_leases(log: &mut Log, ids: std::ops::Range<u64>, value: Option<&'static [u8]>) {

@@ -190,6 +190,7 @@ impl World {
     pub fn open(&mut self) -> Result<(), Error> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let (mut log, recovered) = Log::open(disk, Path::new(DIR), self.options.clone())?;
+        log.remove_orphans()?;
         self.compare(&mut log, recovered);
         self.log = Some(log);
         Ok(())
