@@ -66,6 +66,14 @@ impl Shadow {
         if let Some(own) = own {
             return self.resume(config, own).await.map_err(refused);
         }
+        // A join that fails deletes the member's directory, so that must hold nothing else.
+        if dolmen_datadir::has_member(&RealDisk, layout).unwrap_or(true) {
+            return Err(refused(format!(
+                "{} has data, but {} has no log: mount the log's disk, or use an empty --data-dir to join again",
+                layout.member.display(),
+                layout.wal.display()
+            )));
+        }
         self.join(config, &PeerClient::new(tls, DIAL_TIMEOUT, config.local_address())).await.map_err(refused)
     }
 
