@@ -40,7 +40,7 @@ spec:
                   fi
                   mv unverified "etcd-$(date -u +%Y%m%dT%H%M%SZ).db"
                   echo "$status" >last.json
-                  find . -maxdepth 1 -name 'etcd-*.db' -mtime +7 -delete
+                  find . -maxdepth 1 -name 'etcd-????????T??????Z.db' -mtime +7 -delete
               env:
                 - { name: ETCDCTL_CACERT, value: /pki/ca.crt }
                 - { name: ETCDCTL_CERT, value: /pki/client.crt }

@@ -12,6 +12,9 @@ use dolmen_node::Layout;
 
 use crate::files::{DiskError, IoContext, parent_of, remove_dir, sync_parent};
 
+/// A larger number in a name is the operator's, such as the date in `member.etcd-20270101`.
+const MAX_NUMBER: u64 = 999;
+
 /// The program whose files a copy has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Program {
@@ -34,7 +37,7 @@ impl Program {
     pub(crate) fn number_of(self, name: &str) -> Option<u64> {
         match name.strip_prefix(self.first_name())? {
             "" => Some(1),
-            rest => rest.strip_prefix('-')?.parse().ok(),
+            rest => rest.strip_prefix('-')?.parse().ok().filter(|number| *number <= MAX_NUMBER),
         }
     }
 
@@ -69,10 +72,16 @@ impl Program {
 
     /// A name that no copy has.
     pub(crate) fn next_name(self, disk: &dyn Disk, layout: &Layout) -> Result<String, DiskError> {
-        Ok(match self.newest(disk, layout)?.first().and_then(|path| self.number_at(path)) {
-            None | Some(0) => self.first_name().to_owned(),
-            Some(last) => format!("{}-{}", self.first_name(), last.saturating_add(1)),
-        })
+        let Some(newest) = self.newest(disk, layout)?.into_iter().next() else {
+            return Ok(self.first_name().to_owned());
+        };
+        match self.number_at(&newest) {
+            None | Some(0) => Ok(self.first_name().to_owned()),
+            Some(MAX_NUMBER..) => {
+                Err(io::Error::other("it has the last number; rename it")).doing("add a copy after", &newest)
+            }
+            Some(last) => Ok(format!("{}-{}", self.first_name(), last + 1)),
+        }
     }
 }
 
@@ -101,6 +110,7 @@ pub fn imported_copies(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>,
 
 /// Removes what imports moved aside, once the member works without it: `only` one of them, or all. Returns the removed
 /// directories. Removes nothing while a copy leads to a disk that the member should use: see [`crate::misplaced`].
+/// Keeps a copy that has a file of the operator in `snap`.
 ///
 /// # Errors
 /// A directory cannot be removed.
@@ -110,9 +120,20 @@ pub fn remove_imported(disk: &dyn Disk, layout: &Layout, only: Option<&Imported>
     }
     let mut gone = imported_copies(disk, layout)?;
     gone.retain(|path| only.is_none_or(|only| only.aside.file_name() == path.file_name()));
+    let has_other_files = |copy: &PathBuf| {
+        !names_in(disk, &copy.join("snap")).is_ok_and(|names| names.iter().all(|name| is_from_etcd(name)))
+    };
+    let kept: Vec<PathBuf> = gone.iter().filter(|copy| has_other_files(copy)).cloned().collect();
+    gone.retain(|path| kept.iter().all(|kept| kept.file_name() != path.file_name()));
     for path in &gone {
         remove_dir(disk, path)?;
         sync_parent(disk, path)?;
     }
     Ok(gone)
+}
+
+/// Whether etcd writes a file of this name to `member/snap`.
+fn is_from_etcd(name: &str) -> bool {
+    let is_numbered = name.get(..16).is_some_and(|number| u64::from_str_radix(number, 16).is_ok());
+    is_numbered || ["db", "lost+found"].contains(&name) || name.starts_with("db.tmp") || name.starts_with("tmp")
 }

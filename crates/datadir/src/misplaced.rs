@@ -128,7 +128,7 @@ impl Misplaced {
         let exchange = |old: &str| {
             format!(
                 "mkdir -p $d/$c && chown --reference=$d $d/$c \
-                 && find $d/ -mindepth 1 -maxdepth 1 {old} -exec mv -t $d/$c {{}} + && mv $n/* $d && rmdir $n && sync -f $d"
+                 && find $d/ -mindepth 1 -maxdepth 1 {old} -exec mv --backup=numbered -t $d/$c {{}} + && mv $n/* $d && rmdir $n && sync -f $d"
             )
         };
         let move_log = format!(

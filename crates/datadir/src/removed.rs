@@ -9,7 +9,7 @@ use dolmen_node::Layout;
 use crate::copies::{Program, names_in};
 use crate::files::{DiskError, IoContext, remove_dir, remove_entry, rename, sync_parent};
 use crate::misplaced::has_attached_disk;
-use crate::replace::{self, MEMBER_DIRS, MEMBER_FILES, Operation, ReplaceError, Replacement, is_log_file};
+use crate::replace::{self, MEMBER_FILES, Operation, ReplaceError, Replacement, is_log_file};
 
 /// Moves the files of a member that has left its cluster away, and deletes those that were moved away before; atomic,
 /// and durable on return. Returns where they are: in the data directory `to`, or, if the member has a mount point or a link,
@@ -46,5 +46,5 @@ pub fn remove_unused_files(disk: &dyn Disk, layout: &Layout) -> Result<(), DiskE
     };
     remove_from(&layout.wal, &is_log_file)?;
     remove_from(&layout.member, &|name| MEMBER_FILES.contains(&name))?;
-    MEMBER_DIRS.iter().try_for_each(|dir| remove_from(&layout.member.join(dir), &|name| name != "lost+found"))
+    remove_from(&layout.store(), &|name| name != "lost+found")
 }

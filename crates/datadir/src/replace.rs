@@ -110,6 +110,12 @@ pub enum ReplaceError {
     )]
     Attached { dir: PathBuf },
     #[error(
+        "the log directory {} also holds the member's data, so their old files cannot be kept apart. Move the *.wal \
+         files to a directory of their own, and pass that as --wal-dir. Nothing was changed",
+        wal.display()
+    )]
+    SharedLogDir { wal: PathBuf },
+    #[error(
         "the new log needs {needed} bytes in {}, beside the old one, but only {free} are free: free some space there. \
          Nothing was changed",
         dir.display()
@@ -200,6 +206,11 @@ impl Replacement {
         let new = Layout { member: in_member.join(NEW), wal: in_log.join(operation.name()) };
         let lock = Some(Work::lock(&**disk, layout)?.lock);
         let replacement = Self { disk: disk.clone(), layout: layout.clone(), lock, new, _log_lock };
+        // The lock file shows where the folder in `member` is, however the two paths are spelled.
+        let has_lock = |work_dir: &Path| exists(&**disk, &work_dir.join("LOCK"));
+        if has_lock(&in_log)? || copy.is_some() && has_lock(&layout.wal.join("member").join(WORK_DIR))? {
+            return Err(ReplaceError::SharedLogDir { wal: layout.wal.clone() });
+        }
         remove_dir(&**disk, &in_log)?;
         for (work_dir, new) in [(&in_log, &replacement.new.wal), (&in_member, &replacement.new.member)] {
             for dir in copy.iter().map(|copy| work_dir.join(copy)).chain([new.clone()]) {

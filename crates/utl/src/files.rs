@@ -1,8 +1,9 @@
 //! Opens and locks database files.
 
 use std::cell::{Cell, RefCell};
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,11 @@ pub fn open(path: &str, lock: Lock, timeout_ns: i64) -> Result<File, String> {
         None => "timeout".to_owned(),
         Some(error) => path_error("flock", path, &error),
     })?;
+    // etcd replaces its database by a rename, and then releases the lock of the old file.
+    let inode = |metadata: io::Result<Metadata>| metadata.map(|metadata| (metadata.dev(), metadata.ino())).ok();
+    if inode(file.metadata()) != inode(std::fs::metadata(path)) {
+        return Err(format!("{path} was replaced while waiting for its lock: stop the server that uses it"));
+    }
     Ok(file)
 }
 

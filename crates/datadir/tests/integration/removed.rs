@@ -92,12 +92,15 @@ fn a_fork_takes_the_place_of_a_member_that_was_set_aside() {
 #[test]
 fn an_interrupted_first_start_is_removed_from_its_directories() {
     let sim = SimDisk::new(1);
-    for dir in [layout().store(), layout().wal] {
+    for dir in [layout().store(), layout().snap(), layout().wal] {
         sim.create_dir_all(&dir).unwrap();
     }
-    for name in ["LOCK", "acked-0", "store/MANIFEST", "wal/0.tmp", "notes"] {
+    for name in ["LOCK", "acked-0", "store/MANIFEST", "wal/0.tmp", "notes", "snap/db"] {
         put(&sim, &format!("/d/member/{name}"), b"");
     }
     remove_unused_files(&*mounted(&sim, MOUNTS[3]), &layout()).unwrap();
-    assert_eq!(files(&sim, Path::new("/d")).into_keys().collect::<Vec<_>>(), [PathBuf::from("/d/member/notes")]);
+    assert_eq!(
+        files(&sim, Path::new("/d")).into_keys().collect::<Vec<_>>(),
+        ["/d/member/notes", "/d/member/snap/db"].map(PathBuf::from)
+    );
 }

@@ -304,6 +304,32 @@ fn an_import_that_cannot_keep_the_disks_or_lacks_space_changes_nothing() {
 }
 
 #[test]
+fn a_log_beside_the_data_is_not_converted() {
+    for wal in ["/d", "/d/member"] {
+        let sim = PLAIN.imported();
+        for name in sim.read_dir(Path::new(PLAIN.wal)).unwrap() {
+            sim.rename(&Path::new(PLAIN.wal).join(&name), &Path::new(wal).join(&name)).unwrap();
+        }
+        let setup = Setup { wal, ..PLAIN };
+        let refused = setup.export(&sim);
+        assert!(matches!(refused, Err(ExportError::Replace(ReplaceError::SharedLogDir { .. }))), "{refused:?}");
+        setup.import(&sim).unwrap();
+        assert!(has_store(&sim) && !setup.is_blocked(&sim), "{wal}");
+    }
+}
+
+#[test]
+fn copies_by_the_operator_are_not_removed_with_the_imported_files() {
+    let sim = BY_FLAG.imported();
+    let remove = || dolmen_datadir::remove_imported(&sim, &BY_FLAG.layout(), None).unwrap();
+    sim.create_dir_all(Path::new("/d/member.etcd-20270101")).unwrap();
+    put(&sim, "/d/member.etcd/snap/before-upgrade.db", b"mine");
+    assert_eq!(remove(), [] as [PathBuf; 0]);
+    sim.remove_file(Path::new("/d/member.etcd/snap/before-upgrade.db")).unwrap();
+    assert_eq!(remove(), BY_FLAG.copy.map(PathBuf::from));
+}
+
+#[test]
 fn a_mount_that_an_earlier_import_has_moved_is_recognized_and_kept() {
     let sim = PLAIN.imported();
     let kind = |setup: Setup| misplaced(&*setup.disk(&sim), &setup.layout()).map(|found| found.kind);

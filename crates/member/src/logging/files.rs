@@ -164,7 +164,7 @@ fn clean_up(path: &Path, rotation: &Rotation) -> io::Result<()> {
             let compressed = folder.join(format!("{name}.gz"));
             let mut encoder = GzEncoder::new(create_like(&compressed, &file)?, Compression::default());
             io::copy(&mut File::open(&file)?, &mut encoder)?;
-            encoder.finish()?;
+            encoder.finish()?.sync_all()?;
             fs::remove_file(&file)?;
         }
     }

@@ -22,6 +22,7 @@ mod idle;
 mod initial_users;
 mod inspect;
 mod junk;
+mod kept_files;
 mod members;
 mod messages;
 mod modes;

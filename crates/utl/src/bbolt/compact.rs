@@ -28,6 +28,9 @@ pub(super) fn run(call: &Call) -> Result<(), Failure> {
     if std::fs::metadata(target).is_ok_and(|there| there.len() > 0) {
         return Err(usage_error("bucket already exists"));
     }
+    if std::fs::metadata(target).is_ok_and(|there| !there.is_file()) {
+        return Err(usage_error(format!("{target} is not a regular file")));
+    }
     let file = files::open(path, Lock::Shared, call.duration("timeout")).map_err(usage_error)?;
     let reader = BoltReader::open(&file).map_err(|error| match error {
         dolmen_bolt::Error::NoMeta { .. } => usage_error("invalid database"),
