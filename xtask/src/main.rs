@@ -144,8 +144,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   bench capacity [--gigabytes X] [--data pods|half] [--side dolmen|etcd] [--only restart,copy,join,join-etcd,backup,restore-from,restore]
         [--memory-mib N]
                             memory, restart, backup, restore and a new member with so much data; needs four times that on disk
-  bench zones [--only zones,regions,slow-syncs]
-                            three members with mutual TLS, a simulated network and slower syncs
+  bench kubernetes [--only 2ms,stalls,50ms,200ms] [--members 1|3]
+                            a real API server and controller manager on delayed disks; needs root
+  bench zones [--only zones,regions,slow-syncs,serial-disk]
+                            three members with mutual TLS, a simulated network and delayed disks; needs root
   bench typical             100 puts a second, and the traffic of 1,000 nodes, on three members
   bench idle                CPU and disk writes without clients, and at five writes a second
   bench strain [--only PART,...]
