@@ -174,3 +174,9 @@ fn an_earlier_release_may_continue_a_separate_log() {
     }
     assert_refused(&disk, &log_of(IDS, 300, 301), "the slots in the member's directory count again");
 }
+
+#[test]
+fn another_log_is_refused_if_none_of_its_records_ends_at_the_slot() {
+    let own = log_of(IDS, 1, 10);
+    assert_refused(&own, &log_of(IDS, 1, 1000), "one long entry");
+}

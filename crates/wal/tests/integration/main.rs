@@ -5,5 +5,7 @@ mod common;
 mod crash;
 mod damage;
 mod etcd;
+mod failure;
 mod identity;
 mod log;
+mod reading;
