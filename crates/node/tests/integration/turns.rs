@@ -6,6 +6,7 @@ mod entries;
 mod leading;
 mod leases;
 mod members;
+mod outdated;
 mod replicas;
 mod serving;
 mod slow_disks;

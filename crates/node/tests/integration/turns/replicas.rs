@@ -71,3 +71,42 @@ fn a_replica_that_gets_heartbeats_and_no_entries_lags_until_it_has_caught_up() {
     assert!(!lags(&group));
     assert_eq!(group.get(LEARNER, "k").unwrap().len(), 1);
 }
+
+/// An etcd member that is the only voter confirms reads with an index from before its restart.
+#[test]
+fn a_learner_answers_no_read_before_it_has_applied_an_entry_of_the_leaders_term() {
+    let (mut group, old) = with_learner(true);
+    let (leader, asked) = (old % 3 + 1, Rc::new(RefCell::new(None)));
+    let noted = asked.clone();
+    group.lose = Box::new(move |message| {
+        let is_read = message.from == LEARNER && message.r#type == MessageType::MsgReadIndex as i32;
+        if is_read {
+            noted.replace(Some(message.entries.clone()));
+        }
+        is_read || message.to == LEARNER && message.r#type == MessageType::MsgApp as i32
+    });
+    group.submit(old, Request::MoveLeader { target: id_of(leader) });
+    ticks(&mut group, 3);
+    assert_eq!(known_leader(&group), leader);
+    group.put(leader, "k", "v");
+
+    let read = group.submit(LEARNER, Request::ReadIndex);
+    let learner = &mut group.members.get_mut(&LEARNER).unwrap().node;
+    let outdated = Message {
+        r#type: MessageType::MsgReadIndexResp as i32,
+        from: leader,
+        to: LEARNER,
+        term: learner.raft().term().get(),
+        index: learner.machine().applied().get(),
+        entries: asked.take().expect("the learner has asked"),
+        ..Message::default()
+    };
+    learner.step(Mono(group.now), Input::Peer(outdated));
+    group.settle();
+    assert!(!group.replies.contains_key(&read));
+
+    group.lose = Box::new(|message| message.r#type == MessageType::MsgReadIndex as i32);
+    ticks(&mut group, 3);
+    assert!(matches!(group.replies.get(&read), Some(Reply::ReadReady(Ok(())))));
+    assert_eq!(group.get(LEARNER, "k").unwrap().len(), 1);
+}
