@@ -55,14 +55,14 @@ pub(crate) fn read(
         checksum = checksum.or(database.is_damaged.then_some(false));
     }
     let log = read_log()?;
-    let trees = trees(&pages, &records)?;
+    let (trees, may_be_interrupted) = trees(&pages, &records)?;
     let logged = LoggedValues::of(&log, &records, trees[0].position.index.get())?;
     logged.compare(&mut records, &log)?;
 
     let mut states: Vec<StoredState> = Vec::new();
     for tree in &trees {
         let mut state = tree.state(&pages, &records);
-        state.later = later(tree, &pages);
+        state.later = later(tree, &pages, may_be_interrupted);
         if tree.txid.is_none() {
             // Any client can store a value that looks like a root page.
             state.doubtful_tables.extend(AUTH_TABLES);
@@ -84,7 +84,8 @@ pub(crate) fn read(
         }
         states.push(state);
     }
-    let is_damaged = pages.metas.len() < 2 || !trees[0].is_whole || trees[0].txid != pages.newest_txid();
+    let is_newest_whole = may_be_interrupted || trees[0].is_whole && trees[0].txid == pages.newest_txid();
+    let is_damaged = pages.metas.len() < 2 || pages.has_old_meta() || !is_newest_whole;
     let mut losses = Vec::new();
     if checksum == Some(false) && !is_damaged {
         losses.push(Loss::Checksum);
@@ -102,8 +103,8 @@ fn applied_index(file: &File) -> Option<u64> {
 }
 
 /// The trees that have a position in the log, newest first: those of the meta pages, or else the newest loose one. If
-/// there is none, the result is a tree of which all is lost.
-fn trees(pages: &Pages, records: &Records) -> Result<Vec<Tree>, Error> {
+/// there is none, the result is a tree of which all is lost. Also returns whether the first may be from an interrupted commit.
+fn trees(pages: &Pages, records: &Records) -> Result<(Vec<Tree>, bool), Error> {
     let mut trees = Vec::new();
     for meta in &pages.metas {
         trees.extend(Tree::read(pages, records, meta.root, Some(meta.txid))?);
@@ -117,18 +118,21 @@ fn trees(pages: &Pages, records: &Records) -> Result<Vec<Tree>, Error> {
     trees.sort_by_key(|tree| std::cmp::Reverse((tree.position.index, tree.txid, tree.is_whole)));
     // A later transaction with an earlier index has an old root page, whose children have since been reused.
     let has_older_meta = matches!(&trees[..], [first, second] if first.txid > second.txid);
+    // Or nothing is damaged: a commit writes its pages before its meta page, and may reuse the root page that the older
+    // meta page names. A kill in between leaves the last committed tree whole.
+    let may_be_interrupted = matches!(&trees[..], [first, second] if first.txid < second.txid && second.is_whole);
     trees.truncate(if has_older_meta { 2 } else { 1 });
     if trees.is_empty() {
         trees.push(Tree::lost());
     }
-    Ok(trees)
+    Ok((trees, may_be_interrupted))
 }
 
 /// Whether a transaction after that of `tree` was committed.
-fn later(tree: &Tree, pages: &Pages) -> Later {
+fn later(tree: &Tree, pages: &Pages, may_be_interrupted: bool) -> Later {
     if tree.txid != pages.newest_txid() {
-        Later::Certain
-    } else if pages.metas.is_empty() || pages.metas.len() == 1 && pages.has_others_than(tree) {
+        if may_be_interrupted { Later::Possible } else { Later::Certain }
+    } else if pages.metas.is_empty() || pages.has_old_meta() || pages.metas.len() == 1 && pages.has_others_than(tree) {
         Later::Possible
     } else {
         Later::No

@@ -134,6 +134,11 @@ impl Pages {
         self.metas.iter().map(|meta| meta.txid).max()
     }
 
+    /// Whether the disk has lost a write to a meta page: they are written in turn.
+    pub(super) fn has_old_meta(&self) -> bool {
+        matches!(&self.metas[..], [one, other] if one.txid.abs_diff(other.txid) > 1)
+    }
+
     /// The pages that may be the root of a whole database, the most promising first.
     pub(super) fn roots(&self) -> impl Iterator<Item = u64> {
         let mut roots: Vec<(Option<u64>, u64)> = self.roots.iter().map(|(number, index)| (*index, *number)).collect();

@@ -1,7 +1,10 @@
 //! What the log proves about a database, and what it does not.
 
+use std::collections::BTreeMap;
 use std::fs;
 
+use bytes::Bytes;
+use dolmen_bolt::BoltReader;
 use dolmen_proto::authpb::Permission;
 use dolmen_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use dolmen_proto::etcdserverpb::{
@@ -152,4 +155,40 @@ fn an_interruption_leaves_no_temporary_folder() {
     let source = Source::directory(member.dir.path(), None).unwrap();
     assert!(matches!(dolmen_salvage::salvage(&source, &options, &mut Vec::new()), Err(Error::Interrupted)));
     assert_eq!(fs::read_dir(member.dir.path()).unwrap().count(), 1);
+}
+
+/// Commits a transaction that sets the database's index in the log.
+fn commit_index(database: &mut Vec<u8>, index: u64) {
+    let reader = BoltReader::open(Bytes::from(database.clone())).unwrap();
+    let mut edit = reader.edit().unwrap();
+    let row = (Bytes::from("consistent_index"), Bytes::copy_from_slice(&index.to_be_bytes()));
+    edit.replace(b"meta", &BTreeMap::from([row])).unwrap();
+    let patch = edit.finish().unwrap();
+    database.resize(patch.len as usize, 0);
+    for (offset, bytes) in [(patch.offset, patch.pages.clone()), patch.commit()] {
+        database[offset as usize..][..bytes.len()].copy_from_slice(&bytes);
+    }
+}
+
+#[test]
+fn a_commit_that_a_kill_has_interrupted_is_no_damage() {
+    let requests = [puts("key"), vec![Request::default(); 3]].concat();
+    let member = Member::new(&requests, &requests);
+    // The older meta page now leads to a later index than the newer one.
+    edit(&member.database(), |bytes| commit_index(bytes, 6));
+    let report = member.salvage();
+    assert!(report.is_exact() && report.damaged_files.is_empty(), "{report:?}");
+}
+
+#[test]
+fn an_old_meta_page_may_hide_a_later_state_from_a_database_without_a_log() {
+    let member = Member::new(&puts("key"), &puts("key"));
+    edit(&member.database(), |bytes| {
+        let old = bytes[..4096].to_vec();
+        (6..=9).for_each(|index| commit_index(bytes, index));
+        bytes[..4096].copy_from_slice(&old);
+    });
+    fs::remove_dir_all(member.path("wal")).unwrap();
+    let report = member.salvage();
+    assert!(report.losses.contains(&Loss::LaterState), "{report:?}");
 }
