@@ -230,6 +230,10 @@ pub trait DiskFile: Send + Sync {
     fn free_part(&self) -> bool {
         false
     }
+    /// Whether a write to blocks that were written before takes no new space, and changes nothing else on the disk.
+    fn overwrites_in_place(&self) -> bool {
+        false
+    }
     /// The file's descriptor, if it has one.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None

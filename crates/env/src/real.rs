@@ -289,6 +289,12 @@ impl DiskFile for RealFile {
         crate::freeing::free_part(&self.file).unwrap_or(false)
     }
 
+    fn overwrites_in_place(&self) -> bool {
+        // ext4 and XFS.
+        const IN_PLACE: [u32; 2] = [0xef53, 0x5846_5342];
+        rustix::fs::fstatfs(&self.file).is_ok_and(|stat| IN_PLACE.contains(&(stat.f_type as u32)))
+    }
+
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         Some(self.file.as_fd())
     }

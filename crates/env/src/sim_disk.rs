@@ -527,6 +527,10 @@ impl SimFile {
 }
 
 impl DiskFile for SimFile {
+    fn overwrites_in_place(&self) -> bool {
+        true
+    }
+
     fn drop_cache(&self) {
         let mut state = self.disk.state.lock();
         if state.epoch == self.epoch

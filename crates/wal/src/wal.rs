@@ -113,7 +113,7 @@ pub struct Wal {
     progress: Arc<AtomicU64>,
     written: u64,
     synced: u64,
-    /// Up to where the tail has been filled with zeros.
+    /// Up to where the tail needs no more zeros.
     zeroed: u64,
     /// Index of the last entry below `synced`, for the slots, which also record the term and the chain there.
     durable_index: Index,
@@ -554,6 +554,9 @@ impl Wal {
             if !self.encoder.buffer.is_empty() {
                 self.write()?;
                 self.dirty = true;
+                if rest[..count].iter().any(|append| !append.entries.is_empty()) {
+                    self.write_zeros_ahead()?;
+                }
             }
             rest = &rest[count..];
         }
@@ -857,30 +860,32 @@ impl Wal {
     fn write(&mut self) -> Result<(), WalError> {
         self.allocate(self.written + self.encoder.buffer.len() as u64, Need::Required)
             .inspect_err(|_| self.failed = true)?;
-        let end = self.written + self.encoder.buffer.len() as u64;
-        let result = self.tail.write_all_at(&self.encoder.buffer, self.written);
-        if let Err(source) = result.and_then(|()| self.write_zeros_ahead(end)) {
-            self.failed = true;
-            let context = format!("cannot write {}", self.tail_name().path(&self.dir).display());
-            return Err(WalError::Io { context, source });
-        }
-        self.written = end;
+        self.tail.write_all_at(&self.encoder.buffer, self.written).map_err(|source| self.write_failed(source))?;
+        self.written += self.encoder.buffer.len() as u64;
         Ok(())
     }
 
-    /// Writes zeros over the allocated space after an append that ends at `end`, which changes no content. The first
-    /// write to an allocated block makes its sync commit the file system's journal, and so take about three times as
-    /// long. With zeros, one sync does that for many later appends. Large appends would only be written twice.
-    fn write_zeros_ahead(&mut self, end: u64) -> io::Result<()> {
+    fn write_failed(&mut self, source: io::Error) -> WalError {
+        self.failed = true;
+        WalError::Io { context: format!("cannot write {}", self.tail_name().path(&self.dir).display()), source }
+    }
+
+    /// Writes zeros over the allocated space after the last append, which changes no content. The first write to an
+    /// allocated block makes its sync commit the file system's journal, and so take about three times as long. With
+    /// zeros, one sync does that for many later appends. Large appends would only be written twice.
+    fn write_zeros_ahead(&mut self) -> Result<(), WalError> {
         let piece = self.options.segment_bytes / ZEROS_DIVISOR;
-        if end <= self.zeroed || end - self.written > piece / APPENDS_PER_ZEROS {
+        if self.written <= self.zeroed || self.encoder.buffer.len() as u64 > piece / APPENDS_PER_ZEROS {
             return Ok(());
         }
-        self.zeroed = self.tail_segment().bytes.min(end + piece);
+        self.zeroed = self.tail_segment().bytes.min(self.written + piece);
+        if !self.tail.overwrites_in_place() {
+            return Ok(());
+        }
         // One large write would leave large pages in the cache, which every small append and sync would have to walk.
-        for offset in (end..self.zeroed).step_by(ZEROS.len()) {
+        for offset in (self.written..self.zeroed).step_by(ZEROS.len()) {
             let len = (self.zeroed - offset).min(ZEROS.len() as u64);
-            self.tail.write_all_at(&ZEROS[..len as usize], offset)?;
+            self.tail.write_all_at(&ZEROS[..len as usize], offset).map_err(|source| self.write_failed(source))?;
         }
         Ok(())
     }

@@ -686,11 +686,12 @@ fn small_appends_write_zeros_ahead_within_the_segment() {
     let mut written_after = |len: usize| {
         index += 1;
         wal.append(None, &[entry(index, 1, len)]).unwrap();
+        wal.append(Some(&state(1, 1, index)), &[]).unwrap();
         let bytes = disk.read(&path).unwrap();
         assert_eq!(bytes.len(), SEGMENT);
         bytes.iter().rposition(|byte| *byte != 0xee).unwrap()
     };
-    assert!(written_after(10_000) < 11_000, "a large append writes only itself");
+    assert!(written_after(10_000) < 11_000, "neither a large append nor a hard state writes zeros");
     let first = written_after(1_000);
     assert!((PIECE + 11_000..PIECE + 12_000).contains(&first), "{first}");
     assert_eq!(written_after(1_000), first, "one piece serves many appends");
