@@ -240,22 +240,32 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
     Ok(Started { node, wal, lock })
 }
 
-/// Opens the store, or creates it. A log that records a snapshot cannot replace a missing store: the log of a restore
-/// has none of the restored keys, and that of a rescue lacks its jump in revision.
+/// Opens the store, or creates it.
 pub(crate) fn open_machine(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
     config: &dolmen_machine::Config,
 ) -> Result<Machine, StartError> {
+    refuse_missing_store(&**disk, layout)?;
+    Ok(Machine::open(disk.clone(), &layout.store(), config.clone())?)
+}
+
+/// Call this before an empty store is created. A log that records a snapshot cannot replace a missing store: the log of
+/// a restore has none of the restored keys, and that of a rescue lacks its jump in revision.
+///
+/// # Errors
+/// `MissingStore`, or the files cannot be read.
+pub fn refuse_missing_store(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
     let store = layout.store();
-    let has_store = disk.exists(&store).map_err(|source| StartError::Directory { dir: store.clone(), source })?;
-    if !has_store && is_initialized(&**disk, layout)? {
-        let index = Wal::snapshots(&**disk, layout.log())?.last().map_or(Index::ZERO, |mark| mark.position().index);
-        if index > Index::ZERO {
-            return Err(StartError::MissingStore { index, member: layout.member.clone(), wal: layout.wal.clone() });
-        }
+    let has_store =
+        dolmen_revlog::exists(disk, &store).map_err(|source| StartError::Directory { dir: store, source })?;
+    if has_store || !is_initialized(disk, layout)? {
+        return Ok(());
     }
-    Ok(Machine::open(disk.clone(), &store, config.clone())?)
+    match Wal::snapshots(disk, layout.log())?.last().map(|mark| mark.position().index) {
+        None | Some(Index::ZERO) => Ok(()),
+        Some(index) => Err(StartError::MissingStore { index, member: layout.member.clone(), wal: layout.wal.clone() }),
+    }
 }
 
 /// The state from which raft continues.

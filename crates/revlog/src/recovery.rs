@@ -49,6 +49,17 @@ pub(crate) struct Tip {
     pub record_bytes: u64,
 }
 
+/// Whether `dir` has a store, or a part of one.
+///
+/// # Errors
+/// The directory exists, and cannot be read.
+pub fn exists(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    match disk.read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        names => Ok(names?.iter().any(|name| name == MANIFEST || file_id(name).is_some())),
+    }
+}
+
 /// Opens the store: the MANIFEST, then the sealed segments that it names, then the active file. The result is written to a
 /// new MANIFEST. No file is removed.
 pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<Opened, Error> {

@@ -9,13 +9,14 @@ use dolmen_cli::complain;
 use dolmen_client::{Client, Error, pb};
 use dolmen_env::{Disk, RealDisk};
 use dolmen_host::start_failure::Reason;
+use dolmen_machine::Machine;
 use dolmen_net::ClientTls;
-use dolmen_node::{Bootstrap, Handle, Layout, PeerAddress};
+use dolmen_node::{Bootstrap, Handle, Layout, PeerAddress, StartError};
 use dolmen_transport::{PeerClient, Transport};
-use dolmen_types::MemberId;
+use dolmen_types::{Index, MemberId};
 
 use super::{Shadow, explain, preflight, report};
-use crate::config::Config;
+use crate::config::{Config, machine_config};
 use crate::peers::DIAL_TIMEOUT;
 use crate::process::failure::Failure;
 use crate::startup::bootstrap::Identity;
@@ -67,7 +68,7 @@ impl Shadow {
             return self.resume(config, own).await.map_err(refused);
         }
         // A join that fails deletes the member's directory, so that must hold nothing else.
-        if dolmen_datadir::has_member(&RealDisk, layout).unwrap_or(true) {
+        if has_data(config, layout)? {
             return Err(refused(format!(
                 "{} has data, but {} has no log: mount the log's disk, or use an empty --data-dir to join again",
                 layout.member.display(),
@@ -219,6 +220,17 @@ impl Shadow {
         }
         true
     }
+}
+
+/// Whether a directory without a log has more than an interrupted first start leaves.
+fn has_data(config: &Config, layout: &Layout) -> Result<bool, StartError> {
+    if RealDisk.read_dir(&layout.snap()).is_ok_and(|names| !names.is_empty()) {
+        return Ok(true);
+    }
+    if !RealDisk.exists(&layout.store()).unwrap_or(true) {
+        return Ok(false);
+    }
+    Ok(Machine::open(Arc::new(RealDisk), &layout.store(), machine_config(config))?.applied() > Index::ZERO)
 }
 
 /// Whether the shadow has applied its promotion.

@@ -85,6 +85,10 @@ fn a_restored_log_without_its_database_is_refused_until_that_is_back() {
     fs::rename(&db, &received).expect("the restore has written it");
 
     start().spawn().refusal().names("has neither a store nor snap/db");
+    let store = data.join("member/store");
+    fs::create_dir(&store).expect("the start has created none");
+    start().spawn().refusal().names("has neither a store nor snap/db");
+    fs::remove_dir(&store).expect("it is still empty");
     fs::rename(&received, &db).expect("it is still there");
     started(start()).run("get key").ok().names("value");
 }

@@ -53,7 +53,7 @@ fn a_learners_directory_is_not_taken_for_a_clients() {
 fn a_learner_without_its_log_keeps_its_store_and_does_not_join() {
     let mut sample = Sample::from_archive("shadow.tar.gz");
     sample.start("--data-dir=data");
-    sample.text("shadow leave --endpoints=unix://client:0");
+    sample.text("shadow leave");
     std::fs::remove_dir_all(sample.path("shadow/member/wal")).expect("it has a log");
     let output = output_of(&mut sample.command(
         "shadow --endpoints=unix://client:0 --data-dir=shadow --peer-url=unix://shadow:1 -- --listen-peer-urls=unix://shadow:1",
