@@ -11,6 +11,7 @@ use dolmen_env::Disk;
 use dolmen_node::Layout;
 
 use crate::files::{DiskError, IoContext, parent_of, remove_dir, sync_parent};
+use crate::replace::{MEMBER_FILES, is_log_file};
 
 /// A larger number in a name is the operator's, such as the date in `member.etcd-20270101`.
 const MAX_NUMBER: u64 = 999;
@@ -110,7 +111,7 @@ pub fn imported_copies(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>,
 
 /// Removes what imports moved aside, once the member works without it: `only` one of them, or all. Returns the removed
 /// directories. Removes nothing while a copy leads to a disk that the member should use: see [`crate::misplaced`].
-/// Keeps a copy that has a file of the operator in `snap`.
+/// Keeps a copy that has a file of the operator.
 ///
 /// # Errors
 /// A directory cannot be removed.
@@ -120,10 +121,7 @@ pub fn remove_imported(disk: &dyn Disk, layout: &Layout, only: Option<&Imported>
     }
     let mut gone = imported_copies(disk, layout)?;
     gone.retain(|path| only.is_none_or(|only| only.aside.file_name() == path.file_name()));
-    let has_other_files = |copy: &PathBuf| {
-        !names_in(disk, &copy.join("snap")).is_ok_and(|names| names.iter().all(|name| is_from_etcd(name)))
-    };
-    let kept: Vec<PathBuf> = gone.iter().filter(|copy| has_other_files(copy)).cloned().collect();
+    let kept: Vec<PathBuf> = gone.iter().filter(|copy| !has_only_files_of_etcd(disk, copy)).cloned().collect();
     gone.retain(|path| kept.iter().all(|kept| kept.file_name() != path.file_name()));
     for path in &gone {
         remove_dir(disk, path)?;
@@ -132,8 +130,19 @@ pub fn remove_imported(disk: &dyn Disk, layout: &Layout, only: Option<&Imported>
     Ok(gone)
 }
 
+/// Whether a copy can be read, and has only names that etcd or an import gives to files.
+fn has_only_files_of_etcd(disk: &dyn Disk, copy: &Path) -> bool {
+    let has_only = |dir: &Path, is_known: fn(&str) -> bool| {
+        names_in(disk, dir).is_ok_and(|names| names.iter().all(|name| name == "lost+found" || is_known(name)))
+    };
+    let is_of_member =
+        |name: &str| ["snap", "wal"].contains(&name) || MEMBER_FILES.contains(&name) || is_log_file(name);
+    has_only(copy, is_of_member) && has_only(&copy.join("snap"), is_snap_file)
+}
+
 /// Whether etcd writes a file of this name to `member/snap`.
-fn is_from_etcd(name: &str) -> bool {
+fn is_snap_file(name: &str) -> bool {
     let is_numbered = name.get(..16).is_some_and(|number| u64::from_str_radix(number, 16).is_ok());
-    is_numbered || ["db", "lost+found"].contains(&name) || name.starts_with("db.tmp") || name.starts_with("tmp")
+    let random = name.strip_prefix("db.tmp.").or_else(|| name.strip_prefix("tmp"));
+    name == "db" || is_numbered || random.is_some_and(|random| random.parse::<u64>().is_ok())
 }

@@ -323,9 +323,11 @@ fn copies_by_the_operator_are_not_removed_with_the_imported_files() {
     let sim = BY_FLAG.imported();
     let remove = || dolmen_datadir::remove_imported(&sim, &BY_FLAG.layout(), None).unwrap();
     sim.create_dir_all(Path::new("/d/member.etcd-20270101")).unwrap();
-    put(&sim, "/d/member.etcd/snap/before-upgrade.db", b"mine");
-    assert_eq!(remove(), [] as [PathBuf; 0]);
-    sim.remove_file(Path::new("/d/member.etcd/snap/before-upgrade.db")).unwrap();
+    for mine in ["/d/member.etcd/snap/tmp-before-upgrade.db", "/d/member.etcd/backup.db", "/w/member.etcd/notes"] {
+        put(&sim, mine, b"mine");
+        assert_eq!(remove(), [] as [PathBuf; 0], "{mine}");
+        sim.remove_file(Path::new(mine)).unwrap();
+    }
     assert_eq!(remove(), BY_FLAG.copy.map(PathBuf::from));
 }
 
