@@ -175,8 +175,8 @@ const METHOD: &str = "\n## Method\n\n\
     * **Clients:** `dolmen-load` (`testing/load`), or etcd's `benchmark` where a heading says so. For lease renewals, \
     `dolmen-load` keeps one stream open; `benchmark` opens one for each.\n\
     * **A delayed disk** is ext4 on a block device in memory that answers each read and write after the stated time, and has \
-    no write cache. It takes requests side by side, as a cloud disk does, unless the table says \"one at a time\". Its \
-    throughput is not limited. A sync of blocks that were written before takes that time once; one that also commits ext4's \
+    no write cache. It takes requests side by side, as a cloud disk does, unless the table says \"one at a time\". It \
+    transfers 125 MB a second. A sync of blocks that were written before takes that time once; one that also commits ext4's \
     journal, as after an append to new blocks, takes it three times.\n\n\
     The clients share the cores with the servers, which limits the throughput of both. So compare `server us/op`: the \
     CPU time of all members for one operation. Ratios are Dolmen divided by etcd. They depend on the machine too, so \

@@ -16,6 +16,8 @@ impl Page {
             as many, at random times. **The delays are simulated:** each member has a \
             [delayed disk](../internals/benchmarks.md#method), and all stall at the same time. A call that fails, or has no answer after \
             10 s, counts with the time it took. Failed calls, and the controller manager's lost leader leases, are sums of all rounds.\n\n\
+            The disks are the same, but not the syncs: one of etcd's log is three requests in a row, and most of Dolmen's are \
+            [one](../internals/adr/0026-one-sync-at-a-time.md). Both servers have their default timeouts.\n\n\
             | members | each request to a disk | | get median, ms | get p99, ms | create median, ms | create p99, ms | failed calls | \
             lost leases |\n|---|---|---|---|---|---|---|---|---|\n"
         );

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 /// A disk that stalls answers nothing during the last [`STALL`] of each such period.
 const STALL_PERIOD: Duration = Duration::from_secs(10);
 const STALL: Duration = Duration::from_secs(2);
+/// The throughput of a disk with a delay, as that of a small cloud volume.
+const BYTES_PER_SECOND: f64 = 125e6;
 
 /// How slow a disk is.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -51,23 +53,29 @@ impl std::fmt::Display for Delay {
 pub struct Schedule {
     delay: Delay,
     start: Instant,
-    last_answer: Instant,
+    /// When the disk can begin the next request.
+    free_at: Instant,
 }
 
 impl Schedule {
     pub fn new(delay: Delay, now: Instant) -> Self {
-        Self { delay, start: now, last_answer: now }
+        Self { delay, start: now, free_at: now }
     }
 
-    /// When to answer a request that arrives `now`.
-    pub fn answer_at(&mut self, now: Instant) -> Instant {
-        let mut begin = if self.delay.is_serial { now.max(self.last_answer) } else { now };
+    /// When to answer a request for `bytes` that arrives `now`.
+    pub fn answer_at(&mut self, now: Instant, bytes: usize) -> Instant {
+        if self.delay.millis == 0 {
+            return now;
+        }
+        let mut begin = now.max(self.free_at);
         let into_period = Duration::from_nanos(((begin - self.start).as_nanos() % STALL_PERIOD.as_nanos()) as u64);
         if self.delay.stalls && STALL_PERIOD - into_period <= STALL {
             begin += STALL_PERIOD - into_period;
         }
-        self.last_answer = begin + Duration::from_millis(self.delay.millis);
-        self.last_answer
+        let transferred = begin + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
+        let answer = transferred + Duration::from_millis(self.delay.millis);
+        self.free_at = if self.delay.is_serial { answer } else { transferred };
+        answer
     }
 }
 
@@ -78,13 +86,20 @@ mod tests {
     fn answers(delay: Delay, arrivals: [u64; 3]) -> [u128; 3] {
         let start = Instant::now();
         let mut schedule = Schedule::new(delay, start);
-        arrivals.map(|millis| (schedule.answer_at(start + Duration::from_millis(millis)) - start).as_millis())
+        arrivals.map(|millis| (schedule.answer_at(start + Duration::from_millis(millis), 4096) - start).as_millis())
     }
 
     #[test]
     fn only_a_serial_disk_makes_requests_wait_for_each_other() {
         assert_eq!(answers(Delay::parallel(8), [0, 1, 30]), [8, 9, 38]);
         assert_eq!(answers(Delay::serial(8), [0, 1, 30]), [8, 16, 38]);
+    }
+
+    #[test]
+    fn requests_share_the_throughput() {
+        let start = Instant::now();
+        let mut schedule = Schedule::new(Delay::parallel(2), start);
+        assert_eq!([1_010_000, 4096].map(|bytes| (schedule.answer_at(start, bytes) - start).as_millis()), [10, 10]);
     }
 
     #[test]

@@ -78,9 +78,8 @@ impl SlowDisk {
         let mut disk = Self { path, image, server, confirmations };
         disk.set_delay(Delay::NONE)?;
 
-        // Without direct I/O, a loop device passes on one request at a time.
         let device = run::text(Command::new("losetup").args(["--find", "--show", "--direct-io=on"]).arg(&disk.image))?;
-        let mounted = format_and_mount(device.trim(), &disk.path);
+        let mounted = check_direct_io(device.trim()).and_then(|()| format_and_mount(device.trim(), &disk.path));
         // A device that is in use is detached when it is unmounted.
         run::text(Command::new("losetup").args(["--detach", device.trim()]))?;
         mounted.map(|()| disk)
@@ -105,6 +104,12 @@ impl Drop for SlowDisk {
         // The server exits at the end of its input, which `wait` closes.
         let _status = self.server.wait();
     }
+}
+
+/// Without direct I/O, a loop device passes on one request at a time.
+fn check_direct_io(device: &str) -> Result {
+    let state = run::text(Command::new("losetup").args(["--noheadings", "--output=DIO", device]))?;
+    if state.trim() == "1" { Ok(()) } else { Err(format!("this kernel does not let {device} use direct I/O on FUSE")) }
 }
 
 fn format_and_mount(device: &str, path: &Path) -> Result {

@@ -68,7 +68,11 @@ fn answer_on_time(queue: &Receiver<(Instant, Answer)>) {
 
 impl Image {
     fn answer_later(&self, answer: Answer) {
-        let due = self.schedule.lock().expect("no thread panics").answer_at(Instant::now());
+        let bytes = match &answer {
+            Answer::Read(_, bytes) => bytes.len(),
+            Answer::Written(_, len) => *len as usize,
+        };
+        let due = self.schedule.lock().expect("no thread panics").answer_at(Instant::now(), bytes);
         self.answers.send((due, answer)).expect("the thread runs as long as the process");
     }
 }
