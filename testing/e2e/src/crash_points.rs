@@ -36,7 +36,7 @@ pub fn run(arguments: &[String]) -> Result {
     let mut arguments = Arguments::new(arguments);
     while let Some(name) = arguments.next_name() {
         match name {
-            "--draw" => count = Some(arguments.parsed(name)?),
+            "--draw" => count = Some(arguments.parsed::<std::num::NonZeroUsize>(name)?.get()),
             "--point" => filter = arguments.value(name)?,
             "--list" => {
                 OPERATIONS.iter().for_each(|operation| operation.cannot.print(operation.name));
@@ -83,6 +83,9 @@ fn explore(world: &World, operation: &Operation, sample: Sample) -> Result<Strin
     let wanted = points.iter().filter(|point| point.to_string().contains(sample.filter));
     let mut trials: Vec<(&Point, &Recovery)> =
         wanted.flat_map(|point| operation.recoveries.iter().map(move |recovery| (point, recovery))).collect();
+    if trials.is_empty() {
+        return Err(format!("none of its {} points contains {:?}", points.len(), sample.filter));
+    }
     if sample.count.is_some() {
         trials.sort_by_cached_key(|(point, recovery)| rank(sample.seed, &format!("{point} {}", recovery.name)));
     }

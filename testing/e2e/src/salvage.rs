@@ -10,6 +10,7 @@ mod origin;
 mod pages;
 mod snapshot;
 
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use dolmen_env::Rng;
@@ -33,7 +34,7 @@ pub fn run(arguments: &[String]) -> Result {
     let mut arguments = Arguments::new(arguments);
     while let Some(name) = arguments.next_name() {
         match name {
-            "--directories" => directories = arguments.parsed(name)?,
+            "--directories" => directories = arguments.parsed::<NonZeroU64>(name)?.get(),
             "--seed" => first_seed = arguments.parsed(name)?,
             "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
             other => return Err(format!("unknown argument {other}")),

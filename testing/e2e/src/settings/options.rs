@@ -93,6 +93,8 @@ impl Options {
             etcd: self.etcd.clone().map_or_else(|| GoBinary::Etcd36.build(), Ok)?,
             previous: self.from.as_deref().map(upgrade::earlier_server).transpose()?,
             failures: Vec::new(),
+            requires_a_run: self.only.is_some(),
+            has_run: false,
         })
     }
 }
@@ -106,6 +108,9 @@ pub struct Runner {
     previous: Option<PathBuf>,
     /// The commands that repeat them.
     failures: Vec<String>,
+    /// Whether scenarios were named, so that skipping all of them is a failure.
+    requires_a_run: bool,
+    has_run: bool,
 }
 
 impl Runner {
@@ -121,6 +126,7 @@ impl Runner {
             Ok((_, Some(why))) => return run::skip(&title, why),
             outcome => outcome.map(|(measured, _)| measured),
         };
+        self.has_run = true;
         let took = begin.elapsed().as_secs_f64();
         run::count(outcome.is_ok().into(), outcome.is_err().into());
         match outcome {
@@ -148,6 +154,9 @@ impl Runner {
     }
 
     pub fn finish(self) -> Result {
+        if self.requires_a_run && !self.has_run {
+            return Err("none of the named scenarios has run; the reasons are above".into());
+        }
         if self.failures.is_empty() {
             return Ok(());
         }
