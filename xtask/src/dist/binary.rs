@@ -26,6 +26,15 @@ pub fn check_tools() -> Result {
 
 /// Builds the binary; `quick`: without optimisation.
 pub fn build(quick: bool) -> Result<PathBuf> {
+    compile(quick, None)
+}
+
+/// Builds the optimised binary, which names `commit` in its version, if that is given.
+pub fn build_as(commit: Option<&str>) -> Result<PathBuf> {
+    compile(false, commit)
+}
+
+fn compile(quick: bool, commit: Option<&str>) -> Result<PathBuf> {
     check_tools()?;
     let triple = triple();
     // A separate folder: nothing is shared with the other builds.
@@ -34,6 +43,7 @@ pub fn build(quick: bool) -> Result<PathBuf> {
     cargo.arg(&target);
     // mimalloc embeds the time of its compilation, which would give every build another hash.
     cargo.env("SOURCE_DATE_EPOCH", "0");
+    cargo.envs(commit.map(|commit| ("DOLMEN_COMMIT", commit)));
     if !quick {
         cargo.arg("--profile=dist");
     }

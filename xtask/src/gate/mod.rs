@@ -28,6 +28,7 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     dist::check_static(server()?)?;
     run::make_dir(&release_files()?)?;
     let _lock = lock()?;
+    run::stage("sources", check_sources)?;
     if names.len() == arguments.len() {
         run::stage("prepare", prepare::run)?;
     }
@@ -57,6 +58,22 @@ fn commit_of_server() -> Result<String> {
     let versions = run::text(Command::new(server()?).arg("--version"))?;
     let commit = versions.lines().find_map(|line| line.strip_prefix("Git SHA: "));
     commit.map(str::to_owned).ok_or_else(|| format!("the binary's --version names no commit: {versions:?}"))
+}
+
+/// Builds the binary again, and refuses one that differs. That takes no time if `dist` has built it here.
+fn check_sources() -> Result {
+    let (tested, commit) = (server()?, commit_of_server()?);
+    // Cargo would repeat the build for a variable that changes nothing.
+    let is_head = commit.starts_with(candidate::commit().trim_end_matches("-dirty"));
+    let built = dist::build_as((!is_head).then_some(commit.as_str()))?;
+    let read = |path: &Path| std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
+    if read(tested)? == read(&built)? {
+        return Ok(());
+    }
+    Err(format!(
+        "the binary of --server, which names commit {commit}, was not built from these sources with these compilers: \
+         check out its commit, or run `cargo xtask dist` and test that binary"
+    ))
 }
 
 fn seed_of(hash: &str) -> Result<u64> {

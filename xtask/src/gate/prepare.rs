@@ -38,7 +38,7 @@ pub fn run() -> Result {
         return Err("the gate needs root".into());
     }
     plan::all(STAGES.iter().flat_map(|stage| stage.needs).map(|need| need.check(true)))?;
-    builds::programs(&["dolmen-e2e", "dolmen-load"])?;
+    builds::programs(&["dolmen", "dolmen-e2e", "dolmen-load"])?;
     go::build(GO_PROGRAMS)?;
     previous::prepare()?;
     crate::e2e(&["prepare", previous::RELEASE, KUBERNETES_PACKAGE])?;

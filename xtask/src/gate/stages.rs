@@ -10,13 +10,13 @@ use super::{hash, record, release_files, seed_of, server};
 use crate::nightly::{self, e2e};
 use crate::plan::{Need, Stage};
 use crate::run::{self, Result};
-use crate::{attempts, chart, console, dist, kube, previous};
+use crate::{attempts, chart, console, dist, kube, previous, vm};
 
 /// The one package of Kubernetes' integration tests that the gate builds.
 pub const KUBERNETES_PACKAGE: &str = "apiserver";
 
 /// The stages that install the release files.
-const LABS: [&str; 3] = ["systemd", "chart", "kubeadm"];
+const LABS: [&str; 4] = ["systemd", "chart", "nodes", "kubeadm"];
 
 /// All needs are checked before the first stage, so each is named only once.
 pub const STAGES: &[Stage] = &[
@@ -57,6 +57,36 @@ pub const STAGES: &[Stage] = &[
         run: || drawn(8, &["interop", "--suite=robustness"]),
     },
     Stage {
+        name: "vm",
+        what: "4 seeds of the emulated machine, which have every kind of fault",
+        needs: &[Need::Other(vm::check_tools)],
+        run: || vm::stage(server()?, seed()? / 4 * 4, 4),
+    },
+    Stage {
+        name: "settings",
+        what: "faults, backup, restore, rescue, undo and doctor, each in one drawn setting",
+        needs: &[],
+        run: || e2e(&["settings", "--seed", &seed()?.to_string(), "--from", previous::RELEASE]),
+    },
+    Stage {
+        name: "crash-points",
+        what: "an import, export, restore, rescue and join, each killed at 3 of its calls",
+        needs: &[],
+        run: || drawn(3, &["crash-points"]),
+    },
+    Stage {
+        name: "age",
+        what: "the tenth year of a cluster, on a dynamic build of the same sources, whose clock can be stepped",
+        needs: &[Need::Program("cc", "install a C compiler")],
+        run: || crate::e2e(&["age"]),
+    },
+    Stage {
+        name: "salvage",
+        what: "100 damaged directories of etcd 3.4 to 3.7 and Dolmen",
+        needs: &[],
+        run: || e2e(&["salvage", "--directories=100", "--seed", &seed()?.to_string()]),
+    },
+    Stage {
         name: "twin",
         what: "6 pairs of a fault and an event, beside etcd",
         needs: &[],
@@ -86,6 +116,12 @@ pub const STAGES: &[Stage] = &[
         what: "3 scenarios of the Helm chart, with the images",
         needs: &[Need::Other(kube::check_lab)],
         run: || in_kubeadm_lab(3, "chart"),
+    },
+    Stage {
+        name: "nodes",
+        what: "2 scenarios of the chart on three nodes",
+        needs: &[],
+        run: || in_kubeadm_lab(2, "nodes"),
     },
     Stage {
         name: "kubeadm",
