@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use rustix::fs::{Advice, Mode, OFlags};
-use rustix::time::{ClockId, clock_gettime};
 
 /// The first bytes of a file, as returned by [`crate::DiskFile::map`]. It can tell which of them are readable at once:
 /// a thread that accesses a page that is not in memory waits for the disk, however long that takes.
@@ -160,9 +159,15 @@ fn resident(chunk: &[u8]) -> u64 {
     }
 }
 
-/// Reads a coarse clock, which takes a few nanoseconds.
+/// Reads a coarse clock, which takes a few nanoseconds. In a static binary, rustix would make a system call for it.
 fn seconds() -> u32 {
-    clock_gettime(ClockId::MonotonicCoarse).tv_sec as u32
+    let mut now = libc::timespec::default();
+    // SAFETY: the call writes only to `now`. It cannot fail for this clock.
+    #[allow(unsafe_code)]
+    unsafe {
+        libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &raw mut now)
+    };
+    now.tv_sec as u32
 }
 
 #[cfg(test)]
