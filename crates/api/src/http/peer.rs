@@ -159,7 +159,7 @@ impl PeerHttp {
 
     async fn promote_for(&self, token: Option<HeaderValue>, id: MemberId) -> Result<Vec<Member>, Status> {
         let deadline = Some(Instant::now() + self.local.config().request_timeout);
-        let caller = Caller { token, wants_leader: false, through_gateway: false };
+        let caller = Caller { token, ..Caller::default() };
         let (local, method, transport) = (self.local.clone(), crate::methods::Method::MemberPromote, Arc::default());
         Call { local, method, deadline, encoding: Encoding::Identity, caller, transport, observation: None }
             .authorise()

@@ -49,6 +49,8 @@ pub struct Caller {
     pub wants_leader: bool,
     /// The call was forwarded by a JSON gateway.
     pub through_gateway: bool,
+    /// The call came from this member's own JSON gateway, which passes on no content type.
+    pub is_json: bool,
 }
 
 /// Properties of a connection, shared by all its calls.
@@ -162,6 +164,7 @@ impl Caller {
             token: headers.get(&TOKEN).or_else(|| headers.get(AUTHORIZATION)).cloned(),
             wants_leader: headers.get(&HAS_LEADER).is_some_and(|value| value == "true"),
             through_gateway: headers.contains_key(&GATEWAY_ACCEPT),
+            is_json: !headers.contains_key(http::header::CONTENT_TYPE),
         }
     }
 

@@ -29,10 +29,12 @@ use crate::services::conditions;
 use crate::state::server::{Local, refusal};
 use crate::status::{self, Code, Status};
 
-/// Size of the file content in one message of a snapshot, in bytes.
-const SNAPSHOT_CHUNK: usize = 32 * 1024;
+/// Size of the file content in one message of a snapshot, in bytes. With etcd's 32 KiB, its client is the bottleneck.
+const SNAPSHOT_CHUNK: usize = 256 * 1024;
+/// The same through the JSON gateway, whose clients may not read lines above 64 KiB.
+const GATEWAY_SNAPSHOT_CHUNK: usize = 32 * 1024;
 /// Number of snapshot messages prepared ahead of the connection.
-const SNAPSHOT_AHEAD: usize = 8;
+const SNAPSHOT_AHEAD: usize = 4;
 /// Maximum number of concurrent snapshots: each has a thread, and pins the data it reads.
 pub const MAX_SNAPSHOTS: usize = 32;
 
@@ -207,8 +209,9 @@ pub async fn snapshot(call: &Call, message: Bytes, answers: &Answers) -> Result<
     let (output, mut pieces) = pipe(SNAPSHOT_AHEAD);
     let (sender, result) = oneshot::channel();
     let transport = call.transport.clone();
+    let chunk = if call.caller.is_json { GATEWAY_SNAPSHOT_CHUNK } else { SNAPSHOT_CHUNK };
     let writing = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
-        let result = write_snapshot(&*source, &output, version);
+        let result = write_snapshot(&*source, &output, version, chunk);
         if let Err(error) = &result
             && !output.is_abandoned()
         {
@@ -239,10 +242,11 @@ fn write_snapshot(
     source: &(dyn Source + Send),
     sender: &Sender<Answer>,
     version: String,
+    chunk: usize,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let plan = PagePlan::new(source)?;
     let mut messages = Messages { sender, version, remaining: plan.file_len(), hash: Sha256::default() };
-    BoltWriter::new(Pieces::new(SNAPSHOT_CHUNK, |piece| messages.file(piece))).write(&plan, source)?.flush()?;
+    BoltWriter::new(Pieces::new(chunk, |piece| messages.file(piece))).write(&plan, source)?.flush()?;
     let digest = Bytes::copy_from_slice(&messages.hash.clone().finalize());
     Ok(messages.send(digest)?)
 }
@@ -286,7 +290,7 @@ mod tests {
             (0..2000u32).map(|n| (Bytes::from(format!("key{n:05}")), Bytes::from(vec![n as u8; 100]))).collect();
         let source: MemorySource = BTreeMap::from([(Bytes::from_static(b"key"), pairs)]);
         let (sender, mut pieces) = pipe(1000);
-        write_snapshot(&source, &sender, "3.7.0".into()).unwrap();
+        write_snapshot(&source, &sender, "3.7.0".into(), GATEWAY_SNAPSHOT_CHUNK).unwrap();
         drop(sender);
         let mut messages = Vec::new();
         while let Some(piece) = pieces.take().await {
@@ -300,7 +304,7 @@ mod tests {
         for message in &messages {
             left -= message.blob.len() as u64;
             assert_eq!(message.remaining_bytes, left);
-            assert!(message.blob.len() == SNAPSHOT_CHUNK || left == 0);
+            assert!(message.blob.len() == GATEWAY_SNAPSHOT_CHUNK || left == 0);
             assert_eq!(message.version, "3.7.0");
         }
         assert_eq!((left, digest.remaining_bytes), (0, 0));
