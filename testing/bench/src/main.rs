@@ -105,7 +105,7 @@ impl Request {
         self.only.as_ref().is_none_or(|only| only.iter().any(|one| one == name))
     }
 
-    /// How the server and the load generator are built, and a scale other than 1, in words.
+    /// How the server and the load generator are built, a scale other than 1, and the machine, in words.
     fn build(&self) -> String {
         let of = |prebuilt: &Option<PathBuf>, profile: Option<&String>| match (prebuilt, profile) {
             (None, _) => "`release`".to_owned(),
@@ -115,7 +115,7 @@ impl Request {
         let server = of(&self.server, self.profile.as_ref());
         let load = of(&self.load, self.load_profile.as_ref().or(self.profile.as_ref()));
         let scale = if self.scale == 1.0 { String::new() } else { format!("; `--scale {}`", self.scale) };
-        format!("profile {server} for Dolmen, {load} for `dolmen-load`{scale}")
+        format!("profile {server} for Dolmen, {load} for `dolmen-load`{scale}; {}", results::machine())
     }
 }
 

@@ -153,20 +153,6 @@ pub fn render(results: &Results) -> Page {
     page
 }
 
-fn machine() -> String {
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let after = |text: String, name: &str| {
-        let rest = text.lines().find_map(|line| line.strip_prefix(name).map(str::to_owned)).unwrap_or_default();
-        rest.trim_matches([' ', '\t', ':']).to_owned()
-    };
-    let model = after(read("/proc/cpuinfo"), "model name");
-    let memory = after(read("/proc/meminfo"), "MemTotal");
-    let memory = memory.split(' ').next().and_then(|kib| kib.parse::<u64>().ok()).map_or(0, |kib| kib >> 20);
-    let kernel = read("/proc/sys/kernel/osrelease");
-    format!("{cores} cores ({model}), {memory} GiB, Linux {}", kernel.trim())
-}
-
 const METHOD: &str = "\n## Method\n\n\
     * **Servers:** Dolmen and Go etcd 3.6.18, with the same flags, on the same disk, in fresh clusters. The line below each \
     table names its commit, Cargo profiles and machine.\n\
@@ -196,7 +182,7 @@ impl Page {
         };
         let builds: BTreeSet<String> = parts.iter().map(|part| format!("{}; {}", part.commit, part.build)).collect();
         let builds = Vec::from_iter(builds).join("; some rows: ");
-        self.text.push_str(&format!("{table}\nCommit {builds}; {rounds}; {}.\n", machine()));
+        self.text.push_str(&format!("{table}\nCommit {builds}; {rounds}.\n"));
     }
 
     /// Notes the thresholds that a part misses.

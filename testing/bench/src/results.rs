@@ -26,7 +26,7 @@ pub type Round = [Figures; 2];
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Part {
     pub commit: String,
-    /// How Dolmen and the load generator were built, in words.
+    /// How Dolmen and the load generator were built, and on which machine they ran, in words.
     #[serde(default)]
     pub build: String,
     pub rounds: Vec<Round>,
@@ -120,6 +120,21 @@ impl Results {
         }
         part.rounds.push(round);
     }
+}
+
+/// This machine, in words.
+pub fn machine() -> String {
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let after = |text: String, name: &str| {
+        let rest = text.lines().find_map(|line| line.strip_prefix(name).map(str::to_owned)).unwrap_or_default();
+        rest.trim_matches([' ', '\t', ':']).to_owned()
+    };
+    let model = after(read("/proc/cpuinfo"), "model name");
+    let memory = after(read("/proc/meminfo"), "MemTotal");
+    let memory = memory.split(' ').next().and_then(|kib| kib.parse::<u64>().ok()).map_or(0, |kib| kib >> 20);
+    let kernel = read("/proc/sys/kernel/osrelease");
+    format!("{cores} cores ({model}), {memory} GiB, Linux {}", kernel.trim())
 }
 
 /// The middle value, or the mean of the middle two; `None` if there are none.
