@@ -57,6 +57,7 @@ pub(crate) fn run<'a>(
     let mut replay = Replay {
         evidence,
         unconfirmed: base.later,
+        confirmed_revision: Some(base.revision),
         repeated: Vec::new(),
         has_repeated_writes: false,
         outcome: Outcome {
@@ -84,6 +85,8 @@ struct Replay<'a, 'e> {
     outcome: Outcome<'a>,
     /// The later records that no entry has made yet.
     unconfirmed: &'a [RecordId],
+    /// The replay's main revision, if it is the base's or stored records confirm it.
+    confirmed_revision: Option<i64>,
     /// The keys of the entries that the tables include, but no stored record confirms; and whether one of them wrote.
     repeated: Vec<Bytes>,
     has_repeated_writes: bool,
@@ -191,8 +194,18 @@ impl Replay<'_, '_> {
         let changes = self.outcome.scratch.apply(entry)?;
         let Some(confirmed) = self.confirm(&changes)? else { return Ok(false) };
 
-        // Up to the last stored record, the number of revisions proves that an entry without changes had none.
-        let is_stored = confirmed == changes.len() && is_before_stored;
+        let is_stored = match changes.last() {
+            Some(last) => {
+                self.confirmed_revision = (confirmed == changes.len()).then_some(last.rev.main);
+                self.confirmed_revision.is_some()
+            }
+            // Two stored revisions in a row prove that an entry between them had no changes. Across a gap, one wrong
+            // result may make up for another.
+            None => {
+                let next = self.unconfirmed.first().map(|id| self.evidence.records[*id].main);
+                self.confirmed_revision.is_some_and(|revision| next == Some(revision + 1))
+            }
+        };
         // A key whose lease is doubtful may have had another one.
         let is_certain = is_stored || !is_uncertain && request.revoked().is_none();
         changes.iter().for_each(|change| self.outcome.doubts.note(change, is_stored, is_certain));
