@@ -81,3 +81,15 @@ fn a_save_that_cannot_connect_ends_and_says_why() {
     run(&["ctl", "--endpoints", &down, "--dial-timeout=300ms", "snapshot", "save", &file]).exits(5).names("refused");
     assert_eq!(scratch.path().read_dir().expect("readable").count(), 0);
 }
+
+#[test]
+fn the_lines_of_a_snapshot_in_json_stay_below_64_kib() {
+    let server = Server::start();
+    for key in 0..3 {
+        server.run(&format!("put {key} {}", "v".repeat(100_000))).ok();
+    }
+    let address = server.client[0].address.to_string();
+    let answer = dolmen_harness::member::post(&address, "/v3/maintenance/snapshot", "{}").expect("an answer");
+    assert!(answer.len() > 400_000, "{answer}");
+    assert!(answer.lines().all(|line| line.len() < 64 << 10));
+}
