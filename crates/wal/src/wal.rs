@@ -40,6 +40,8 @@ const ALLOCATION_DIVISOR: u64 = 256;
 const ZEROS_DIVISOR: u64 = 64;
 /// Only if a piece of zeros would hold this many appends like the last.
 const APPENDS_PER_ZEROS: u64 = 16;
+/// Only while the appends of about a second fill no more pieces than this.
+const ZEROS_PER_SECOND: u64 = 4;
 
 /// Appends that are written together end at this many bytes, which bounds the memory for encoding them.
 const WRITE_BYTES: usize = 1 << 20;
@@ -115,6 +117,8 @@ pub struct Wal {
     synced: u64,
     /// Up to where the tail needs no more zeros.
     zeroed: u64,
+    /// Bytes written before and after the last [`Wal::stage_acked`], each within about a second.
+    recent_bytes: [u64; 2],
     /// Index of the last entry below `synced`, for the slots, which also record the term and the chain there.
     durable_index: Index,
     durable_term: Term,
@@ -239,6 +243,7 @@ impl Wal {
             written: head,
             synced: head,
             zeroed: 0,
+            recent_bytes: [0; 2],
             durable_index: Index::ZERO,
             durable_term: Term::ZERO,
             dirty: false,
@@ -329,6 +334,7 @@ impl Wal {
             written: end,
             synced: end,
             zeroed: 0,
+            recent_bytes: [0; 2],
             durable_index: last_index,
             durable_term: Term::new(recovered.hard_state.term),
             durable_chain: chain,
@@ -695,6 +701,7 @@ impl Wal {
     }
 
     fn note(&mut self) -> Result<(), WalError> {
+        self.recent_bytes = [self.recent_bytes[1], 0];
         if self.noted != (self.tail_name().seq, self.synced) {
             if self.written == self.synced && self.hard_state != HardState::default() {
                 // Any record would do; a repeated hard state is one that etcd accepts. It needs no sync, because it
@@ -862,6 +869,7 @@ impl Wal {
             .inspect_err(|_| self.failed = true)?;
         self.tail.write_all_at(&self.encoder.buffer, self.written).map_err(|source| self.write_failed(source))?;
         self.written += self.encoder.buffer.len() as u64;
+        self.recent_bytes[1] += self.encoder.buffer.len() as u64;
         Ok(())
     }
 
@@ -872,10 +880,12 @@ impl Wal {
 
     /// Writes zeros over the allocated space after the last append, which changes no content. The first write to an
     /// allocated block makes its sync commit the file system's journal, and so take about three times as long. With
-    /// zeros, one sync does that for many later appends. Large appends would only be written twice.
+    /// zeros, one sync does that for many later appends. A log that would soon use them up is only written twice.
     fn write_zeros_ahead(&mut self) -> Result<(), WalError> {
         let piece = self.options.segment_bytes / ZEROS_DIVISOR;
-        if self.written <= self.zeroed || self.encoder.buffer.len() as u64 > piece / APPENDS_PER_ZEROS {
+        let is_large = self.encoder.buffer.len() as u64 > piece / APPENDS_PER_ZEROS;
+        let is_busy = self.recent_bytes.iter().any(|bytes| *bytes > piece * ZEROS_PER_SECOND);
+        if self.written <= self.zeroed || is_large || is_busy {
             return Ok(());
         }
         self.zeroed = self.tail_segment().bytes.min(self.written + piece);

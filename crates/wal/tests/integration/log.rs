@@ -683,7 +683,7 @@ fn small_appends_write_zeros_ahead_within_the_segment() {
     let file = disk.open(&path, dolmen_env::OpenMode::ReadWrite).unwrap();
     file.write_all_at(&vec![0xee; SEGMENT - 1000], 1000).unwrap();
     let mut index = 0;
-    let mut written_after = |len: usize| {
+    let mut written_after = |wal: &mut Wal, len: usize| {
         index += 1;
         wal.append(None, &[entry(index, 1, len)]).unwrap();
         wal.append(Some(&state(1, 1, index)), &[]).unwrap();
@@ -691,10 +691,14 @@ fn small_appends_write_zeros_ahead_within_the_segment() {
         assert_eq!(bytes.len(), SEGMENT);
         bytes.iter().rposition(|byte| *byte != 0xee).unwrap()
     };
-    assert!(written_after(10_000) < 11_000, "neither a large append nor a hard state writes zeros");
-    let first = written_after(1_000);
+    assert!(written_after(&mut wal, 10_000) < 11_000, "neither a large append nor a hard state writes zeros");
+    let first = written_after(&mut wal, 1_000);
     assert!((PIECE + 11_000..PIECE + 12_000).contains(&first), "{first}");
-    assert_eq!(written_after(1_000), first, "one piece serves many appends");
-    written_after(SEGMENT - PIECE / 2);
-    assert_eq!(written_after(1_000), SEGMENT - 1);
+    assert_eq!(written_after(&mut wal, 1_000), first, "one piece serves many appends");
+    written_after(&mut wal, SEGMENT - PIECE / 2);
+    for _second in 0..2 {
+        assert!(written_after(&mut wal, 1_000) < SEGMENT - 10_000, "a busy log writes no zeros");
+        wal.stage_acked().unwrap();
+    }
+    assert_eq!(written_after(&mut wal, 1_000), SEGMENT - 1);
 }
