@@ -256,10 +256,7 @@ pub(crate) fn open_machine(
 /// # Errors
 /// `MissingStore`, or the files cannot be read.
 pub fn refuse_missing_store(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
-    let store = layout.store();
-    let has_store =
-        dolmen_revlog::exists(disk, &store).map_err(|source| StartError::Directory { dir: store, source })?;
-    if has_store || !is_initialized(disk, layout)? {
+    if !dolmen_revlog::is_absent(disk, &layout.store()) || !is_initialized(disk, layout)? {
         return Ok(());
     }
     match Wal::snapshots(disk, layout.log())?.last().map(|mark| mark.position().index) {

@@ -49,14 +49,11 @@ pub(crate) struct Tip {
     pub record_bytes: u64,
 }
 
-/// Whether `dir` has a store, or a part of one.
-///
-/// # Errors
-/// The directory exists, and cannot be read.
-pub fn exists(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+/// Whether `dir` certainly has no store, nor a part of one.
+pub fn is_absent(disk: &dyn Disk, dir: &Path) -> bool {
     match disk.read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        names => Ok(names?.iter().any(|name| name == MANIFEST || file_id(name).is_some())),
+        Ok(names) => !names.iter().any(|name| name == MANIFEST || file_id(name).is_some()),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 
