@@ -433,8 +433,8 @@ mod tests {
             results.add("keys/1/load", "abc", "ci", round.map(|value| Figures::from([("load_s".to_owned(), value)])));
         }
         let text = render(&results).text;
-        assert!(text.contains("Commit abc; release; 1 round; "), "{text}");
-        assert!(text.contains("| 20.0 (10.0 to 30.0) | 41.0 | 0.49 |\n\nCommit abc; ci; 2 rounds; "), "{text}");
+        assert!(text.contains("Commit abc; release; 1 round."), "{text}");
+        assert!(text.contains("| 20.0 (10.0 to 30.0) | 41.0 | 0.49 |\n\nCommit abc; ci; 2 rounds."), "{text}");
     }
 
     #[test]
