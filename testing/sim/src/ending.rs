@@ -85,7 +85,10 @@ impl World {
             self.wait_for_name();
         }
         let purges = |op: &&Issued| matches!(&op.what, What::Propose(request) if request.purge.is_some());
-        let count = self.ops.iter().filter(purges).count() as u64;
+        // A rescued member has inherited those of its old cluster.
+        let logged = self.model.log().iter().filter_map(|entry| dolmen_machine::decode_request(&entry.data).ok());
+        let inherited = logged.filter(|request| request.purge.is_some()).count();
+        let count = self.ops.iter().filter(purges).count().max(inherited) as u64;
         if count > 0 {
             self.deadline += PURGE.max(count * PURGE_PASS);
         }
