@@ -227,7 +227,7 @@ fn has_data(config: &Config, layout: &Layout) -> Result<bool, StartError> {
     if RealDisk.read_dir(&layout.snap()).is_ok_and(|names| !names.is_empty()) {
         return Ok(true);
     }
-    if !RealDisk.exists(&layout.store()).unwrap_or(true) {
+    if !layout.store().is_dir() {
         return Ok(false);
     }
     Ok(Machine::open(Arc::new(RealDisk), &layout.store(), machine_config(config))?.applied() > Index::ZERO)
