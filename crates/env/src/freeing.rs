@@ -11,13 +11,15 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
+use crate::file_system::{EXT4, XFS, is_on};
+
 /// Number of bytes that are freed at a time.
 const PART: u64 = 2 << 20;
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
 /// The magic numbers of ext4 and XFS, where a file lease (`F_SETLEASE`) proves that nobody maps a file. On overlayfs it
 /// does not.
-const FILE_SYSTEMS: [u32; 2] = [0xef53, 0x5846_5342];
+const FILE_SYSTEMS: [u32; 2] = [EXT4, XFS];
 /// fcntl(2); `libc` lacks it.
 const F_SETSIG: libc::c_int = 10;
 
@@ -50,8 +52,7 @@ fn is_only_handle(file: &File) -> bool {
 }
 
 fn has_known_leases(file: &File) -> bool {
-    let kind = rustix::fs::fstatfs(file).ok().and_then(|system| u32::try_from(system.f_type).ok());
-    kind.is_some_and(|kind| FILE_SYSTEMS.contains(&kind))
+    is_on(file, &FILE_SYSTEMS)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ mod ballast;
 mod clock;
 mod disk;
 pub mod fault;
+mod file_system;
 mod freeing;
 mod known_files;
 mod mapping;

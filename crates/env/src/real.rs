@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, CWD, FallocateFlags, FlockOperation, StatxAttributes, 
 use rustix::io::Errno;
 
 use crate::disk::{Attachment, Disk, DiskFile, DiskLock, OpenMode, copy_through};
+use crate::file_system::{BTRFS, EXT4, OVERLAYFS, XFS, is_on};
 use crate::known_files::Writer;
 use crate::mapping::Mapping;
 use crate::shortage::retry_on_shortage;
@@ -150,9 +151,7 @@ impl PacedWriter {
     /// `file` is the empty file at `path`. Only local file systems are paced: a sync may make other file systems upload
     /// the whole file.
     pub fn new(file: File, path: &Path) -> Self {
-        // ext4, XFS, Btrfs, overlayfs.
-        const LOCAL: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x794c_7630];
-        let is_local = rustix::fs::fstatfs(&file).is_ok_and(|stat| LOCAL.contains(&(stat.f_type as u32)));
+        let is_local = is_on(&file, &[EXT4, XFS, BTRFS, OVERLAYFS]);
         Self { file: RealFile::new(file, path, None), written: 0, is_local }
     }
 
@@ -290,9 +289,7 @@ impl DiskFile for RealFile {
     }
 
     fn overwrites_in_place(&self) -> bool {
-        // ext4 and XFS.
-        const IN_PLACE: [u32; 2] = [0xef53, 0x5846_5342];
-        rustix::fs::fstatfs(&self.file).is_ok_and(|stat| IN_PLACE.contains(&(stat.f_type as u32)))
+        is_on(&self.file, &[EXT4, XFS])
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
