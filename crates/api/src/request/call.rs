@@ -49,8 +49,6 @@ pub struct Caller {
     pub wants_leader: bool,
     /// The call was forwarded by a JSON gateway.
     pub through_gateway: bool,
-    /// The call came from this member's own JSON gateway, which passes on no content type.
-    pub is_json: bool,
 }
 
 /// Properties of a connection, shared by all its calls.
@@ -62,6 +60,8 @@ pub struct Transport {
     pub secure: bool,
     /// The common name of the client's certificate, verified in the handshake.
     pub common_name: Option<String>,
+    /// The calls come through this member's JSON gateway.
+    pub is_json: bool,
     /// Memory held by the connection's watch streams.
     pub watches: Arc<dolmen_watch::Connection>,
     pub(crate) calls: CallCounter,
@@ -73,7 +73,8 @@ impl Transport {
     pub(crate) fn new(Peer { address: peer, secure, common_name }: Peer, callers: &Callers) -> Self {
         let address = peer.map(|peer| peer.ip().to_canonical());
         let connection = Arc::new(Connection::new(address, common_name.as_deref()));
-        Self { peer, secure, common_name, watches: Arc::default(), calls: callers.connect(address), connection }
+        let calls = callers.connect(address);
+        Self { peer, secure, common_name, is_json: false, watches: Arc::default(), calls, connection }
     }
 
     /// The condition for one failed request on this connection.
@@ -164,7 +165,6 @@ impl Caller {
             token: headers.get(&TOKEN).or_else(|| headers.get(AUTHORIZATION)).cloned(),
             wants_leader: headers.get(&HAS_LEADER).is_some_and(|value| value == "true"),
             through_gateway: headers.contains_key(&GATEWAY_ACCEPT),
-            is_json: !headers.contains_key(http::header::CONTENT_TYPE),
         }
     }
 

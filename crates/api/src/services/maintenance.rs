@@ -209,7 +209,7 @@ pub async fn snapshot(call: &Call, message: Bytes, answers: &Answers) -> Result<
     let (output, mut pieces) = pipe(SNAPSHOT_AHEAD);
     let (sender, result) = oneshot::channel();
     let transport = call.transport.clone();
-    let chunk = if call.caller.is_json { GATEWAY_SNAPSHOT_CHUNK } else { SNAPSHOT_CHUNK };
+    let chunk = if call.transport.is_json { GATEWAY_SNAPSHOT_CHUNK } else { SNAPSHOT_CHUNK };
     let writing = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
         let result = write_snapshot(&*source, &output, version, chunk);
         if let Err(error) = &result

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::process::Stdio;
 
+use dolmen_client::{Client, Config};
 use rustix::process::Signal;
 
 use crate::outputs::{Running, command, run};
@@ -92,4 +93,15 @@ fn the_lines_of_a_snapshot_in_json_stay_below_64_kib() {
     let answer = dolmen_harness::member::post(&address, "/v3/maintenance/snapshot", "{}").expect("an answer");
     assert!(answer.len() > 400_000, "{answer}");
     assert!(answer.lines().all(|line| line.len() < 64 << 10));
+}
+
+#[tokio::test]
+async fn a_snapshot_over_grpc_comes_in_messages_of_256_kib() {
+    let server = Server::start();
+    for key in 0..3 {
+        server.run(&format!("put {key} {}", "v".repeat(100_000))).ok();
+    }
+    let client = Client::connect(Config::new([server.client[0].address.to_string()])).await.expect("a client");
+    let mut messages = client.snapshot().await.expect("a stream");
+    assert_eq!(messages.next().await.expect("a message").expect("no error").blob.len(), 256 << 10);
 }
