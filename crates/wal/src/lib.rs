@@ -33,6 +33,7 @@
 
 #![forbid(unsafe_code)]
 
+mod closed;
 mod error;
 mod identity;
 mod location;

@@ -46,6 +46,9 @@ impl RecordKind {
     }
 }
 
+/// For writing zeros, and for comparing whole segments a block at a time, which is quick even without optimization.
+pub(crate) static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
+
 pub(crate) const FRAME: usize = 8;
 const SYNCED_FIELD: u64 = 7002;
 const CHECK_FIELD: u64 = 7001;

@@ -329,9 +329,6 @@ struct Scan {
     last_is_from_etcd: bool,
 }
 
-/// For comparing whole segments a block at a time, which is quick even without optimization.
-static ZEROES: [u8; 4096] = [0; 4096];
-
 /// Bytes that are read at a time.
 const BLOCK: usize = 256 << 10;
 /// About twice the length of a segment.
@@ -419,8 +416,8 @@ fn scan(
 /// Length up to the last byte that is not zero.
 pub(crate) fn used_len(bytes: &[u8]) -> usize {
     let mut len = bytes.len();
-    for chunk in bytes.rchunks(ZEROES.len()) {
-        if *chunk != ZEROES[..chunk.len()] {
+    for chunk in bytes.rchunks(record::ZEROS.len()) {
+        if *chunk != record::ZEROS[..chunk.len()] {
             return len - chunk.iter().rev().take_while(|byte| **byte == 0).count();
         }
         len -= chunk.len();
