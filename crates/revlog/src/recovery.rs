@@ -209,7 +209,7 @@ fn read_active(store: &Store, manifest: &Manifest, sealed: &mut Vec<Segment>) ->
     }
     let last_compaction = last_compaction(&kept.frames, sealed.last().map_or(0, |segment| segment.last().main));
     let bytes = file.bytes.clone();
-    let (id, tail) = file.continued(store, &kept, &tables)?;
+    let (id, tail) = file.continued(store, manifest, &kept, &tables)?;
     let active = Active::new(id, tail.path.clone());
     let mut last = sealed.last().map(Segment::last);
     let mut record_bytes = 0;
@@ -284,11 +284,17 @@ impl ActiveFile {
 
     /// The file to append to, in which all kept frames are durable: this file, or a new one if reusing it would be
     /// unsafe.
-    fn continued(self, store: &Store, kept: &Kept, tables: &Tables) -> Result<(u64, Tail), Error> {
+    ///
+    /// What follows the frames looks like a torn write, but is data if the MANIFEST is from an older copy. So the file is left
+    /// whole if there is space for a new one.
+    fn continued(self, store: &Store, manifest: &Manifest, kept: &Kept, tables: &Tables) -> Result<(u64, Tail), Error> {
+        let has_rest = || self.bytes[kept.end..].iter().any(|byte| *byte != 0);
         if kept.begun_before.is_some() {
             restart_active_file(store, &kept.stamp, tables)
-        } else if kept.uncertain < kept.end && !self.is_reloaded {
+        } else if !self.is_reloaded && (kept.uncertain < kept.end || has_rest()) {
             copy_active(store, self.bytes.slice(FILE_HEADER..kept.end))
+        } else if Header::parse(&self.bytes, kept.end).is_some_and(|next| next.stamp.epoch > manifest.epoch) {
+            Err(Error::corrupt(&self.path, kept.end as u64, "this frame was written after MANIFEST was replaced"))
         } else {
             Ok((self.id, truncate_in_place(self.path, self.file, &self.bytes, kept.end)?))
         }

@@ -575,3 +575,26 @@ fn pages_that_cannot_be_read_are_damage() {
     assert_eq!(reader.view().scan(sealed, 26).filter(Result::is_err).count(), 2500);
     RealDisk.remove_dir_all(&root).unwrap();
 }
+
+#[test]
+fn an_older_manifest_does_not_cut_the_active_file() {
+    for is_disk_full in [false, true] {
+        let (disk, manifest) = (SimDisk::new(1), dir().join("MANIFEST"));
+        let mut manifests = Vec::new();
+        for main in 2..5 {
+            let (mut log, _) = open(&disk).unwrap();
+            log.append(batch(main as u64, vec![put(main, 0, "key", b"value")]));
+            sync(&mut log, Mono(0));
+            // Without space for a copy, each start continues the same file.
+            disk.set_capacity(Some(100_000));
+            manifests.push(disk.read(&manifest).unwrap());
+        }
+        disk.set_capacity(is_disk_full.then_some(100_000));
+
+        disk.write_atomic(&manifest, &manifests[0]).unwrap();
+        let opened = Log::open(Arc::new(disk.clone()), &dir(), small()).map(drop);
+        assert_eq!(opened.is_err(), is_disk_full, "{opened:?}");
+        disk.write_atomic(&manifest, &manifests[2]).unwrap();
+        assert!(open(&disk).unwrap().0.reader().get(Revision::new(4, 0)).unwrap().is_some());
+    }
+}
