@@ -631,11 +631,11 @@ impl Log {
                 if history_floor <= self.history.floor() {
                     self.reclaim.lowers_floor = None;
                 }
-                self.advance_purge(PurgeOutcome::Replaced);
+                self.advance_purge(PurgeOutcome::Done);
                 self.swap(&sources, outputs);
             }
             Outcome::Clean { generation } if generation == self.generation => {
-                self.advance_purge(PurgeOutcome::Clean);
+                self.advance_purge(PurgeOutcome::Done);
                 // Only a footer was read, and nothing was written.
                 self.reclaim.not_before = Mono(0);
                 self.reclaim.end();

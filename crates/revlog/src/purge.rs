@@ -14,8 +14,9 @@ use crate::reclaim::{Source, Task};
 #[derive(Default)]
 pub(crate) struct Purges {
     waiting: VecDeque<Purge>,
-    /// Ids of replaced segments. Their files are removed when they have no readers any more.
-    replaced: Vec<u64>,
+    /// Set from the last step of a purge until the files of the segments that were replaced before are gone: the ids of those
+    /// that still have readers. Any rewrite may have replaced a segment with records to purge.
+    replaced: Option<Vec<u64>>,
 }
 
 struct Purge {
@@ -24,16 +25,15 @@ struct Purge {
     to: i64,
     /// Segments that end before this revision are done.
     next: Revision,
-    /// Id and last revision of the segment that is being rewritten.
-    in_progress: Option<(u64, Revision)>,
+    /// Last revision of the segment that is being rewritten.
+    in_progress: Option<Revision>,
 }
 
 /// The result of processing a segment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PurgeOutcome {
-    Replaced,
-    /// The segment contains no records to purge.
-    Clean,
+    /// The segment was replaced, or contains no records to purge.
+    Done,
     /// The segment must be processed again.
     Abandoned,
 }
@@ -48,7 +48,7 @@ impl Log {
     /// Whether any file may still contain records that are to be purged.
     pub fn is_purging(&self) -> bool {
         let purges = &self.reclaim.purges;
-        !purges.waiting.is_empty() || !purges.replaced.is_empty()
+        !purges.waiting.is_empty() || purges.replaced.is_some()
     }
 
     /// Whether the growing file must be sealed, because it may hold records to purge.
@@ -71,21 +71,17 @@ impl Log {
         let state = self.published.state();
         let task = self.rewrite(&state.sealed, at..at + 1, BTreeMap::new());
         let purge = self.reclaim.purges.waiting.front_mut()?;
-        purge.in_progress = Some((state.sealed[at].id, state.sealed[at].last()));
+        purge.in_progress = Some(state.sealed[at].last());
         Some(Task { purged: Some((purge.keys.clone(), purge.to)), ..task })
     }
 
     /// Handles the result of processing a segment, so that the purge continues with the next one.
     pub(crate) fn advance_purge(&mut self, ended: PurgeOutcome) {
-        let purges = &mut self.reclaim.purges;
-        let Some(purge) = purges.waiting.front_mut() else { return };
+        let Some(purge) = self.reclaim.purges.waiting.front_mut() else { return };
         // If no segment is in progress, the finished task was not part of a purge.
-        let Some((id, last)) = purge.in_progress.take() else { return };
-        if ended != PurgeOutcome::Abandoned {
+        let Some(last) = purge.in_progress.take() else { return };
+        if ended == PurgeOutcome::Done {
             purge.next = Revision::new(last.main, last.sub + 1);
-        }
-        if ended == PurgeOutcome::Replaced {
-            purges.replaced.push(id);
         }
     }
 
@@ -97,9 +93,7 @@ impl Log {
         let files_go = self.removes_files();
         let state = self.published.state();
         let purges = &mut self.reclaim.purges;
-        if !files_go {
-            purges.replaced.retain(|id| self.deferred_drops.retired.iter().any(|segment| segment.id == *id));
-        }
+        let retired = || self.deferred_drops.retired.iter().map(|segment| segment.id);
         while let Some(purge) = purges.waiting.front() {
             let growing = state.sealing.iter().chain([&state.active]).filter_map(|growing| growing.first());
             let sealed =
@@ -108,7 +102,9 @@ impl Log {
                 break;
             }
             purges.waiting.pop_front();
+            purges.replaced = Some(retired().collect());
         }
+        purges.replaced.take_if(|replaced| !files_go && retired().all(|id| !replaced.contains(&id)));
     }
 }
 

@@ -262,6 +262,27 @@ fn history_keeps_the_most_recently_superseded_records() {
 }
 
 #[test]
+fn a_purge_waits_for_the_readers_of_a_segment_that_was_reclaimed_before_it() {
+    let disk = SimDisk::new(1);
+    let mut log = open(&disk, small());
+    for main in 2..200 {
+        log.append(batch(main as u64, vec![put(main, 0, "secret", &[7; 90])]));
+        settle(&mut log, Mono(0), Hint::Normal);
+    }
+    let view = log.reader().view();
+    log.append(Batch { index: Index::new(200), compact: Some(199), ..Batch::default() });
+    log.mark_dead(&(2..199).map(rev).collect::<Vec<_>>());
+    let now = live(&mut log, Mono(0), Mono::from_millis(60_000)).unwrap();
+
+    log.purge(KeyRange::parse("secret".into(), Bytes::new()), 20);
+    let now = live(&mut log, now, Mono::from_millis(120_000)).unwrap();
+    assert!(log.is_purging() && view.get(rev(2)).unwrap().is_some());
+    drop(view);
+    live(&mut log, now, Mono::from_millis(180_000)).unwrap();
+    assert!(!log.is_purging());
+}
+
+#[test]
 fn what_is_purged_is_in_no_file() {
     let disk = SimDisk::new(1);
     let options = Options { history_bytes: 1 << 20, ..small() };
