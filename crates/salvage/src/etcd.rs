@@ -62,7 +62,7 @@ pub(crate) fn read(
     let mut states: Vec<StoredState> = Vec::new();
     for tree in &trees {
         let mut state = tree.state(&pages, &records);
-        state.later = later(tree, &pages, may_be_interrupted);
+        state.later = later(tree, &pages);
         if tree.txid.is_none() {
             // Any client can store a value that looks like a root page.
             state.doubtful_tables.extend(AUTH_TABLES);
@@ -129,9 +129,10 @@ fn trees(pages: &Pages, records: &Records) -> Result<(Vec<Tree>, bool), Error> {
 }
 
 /// Whether a transaction after that of `tree` was committed.
-fn later(tree: &Tree, pages: &Pages, may_be_interrupted: bool) -> Later {
+fn later(tree: &Tree, pages: &Pages) -> Later {
     if tree.txid != pages.newest_txid() {
-        if may_be_interrupted { Later::Possible } else { Later::Certain }
+        // Also if the tree may be from an interrupted commit: only the log can show that nothing later is lost.
+        Later::Certain
     } else if pages.metas.is_empty() || pages.has_old_meta() || pages.metas.len() == 1 && pages.has_others_than(tree) {
         Later::Possible
     } else {

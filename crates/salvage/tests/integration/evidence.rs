@@ -171,13 +171,15 @@ fn commit_index(database: &mut Vec<u8>, index: u64) {
 }
 
 #[test]
-fn a_commit_that_a_kill_has_interrupted_is_no_damage() {
-    let requests = [puts("key"), vec![Request::default(); 3]].concat();
-    let member = Member::new(&requests, &requests);
-    // The older meta page now leads to a later index than the newer one.
-    edit(&member.database(), |bytes| commit_index(bytes, 6));
-    let report = member.salvage();
-    assert!(report.is_exact() && report.damaged_files.is_empty(), "{report:?}");
+fn an_interrupted_commit_is_no_damage_and_is_exact_if_the_log_goes_beyond_it() {
+    let requests = |empty| [puts("key"), vec![Request::default(); empty]].concat();
+    for (logged, losses) in [(4, vec![]), (3, vec![Loss::LaterState])] {
+        let member = Member::new(&requests(3), &requests(logged));
+        // The older meta page now leads to a later index than the newer one.
+        edit(&member.database(), |bytes| commit_index(bytes, 6));
+        let report = member.salvage();
+        assert!(report.losses == losses && report.damaged_files.is_empty(), "{report:?}");
+    }
 }
 
 #[test]
