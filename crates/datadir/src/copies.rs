@@ -34,11 +34,11 @@ impl Program {
         }
     }
 
-    /// The sequence number in a name such as `member.etcd-2`.
+    /// The sequence number in a name such as `member.etcd-2`; `None` for one that [`Self::next_name`] never returns.
     pub(crate) fn number_of(self, name: &str) -> Option<u64> {
         match name.strip_prefix(self.first_name())? {
             "" => Some(1),
-            rest => rest.strip_prefix('-')?.parse().ok().filter(|number| *number <= MAX_NUMBER),
+            rest => (2..=MAX_NUMBER).find(|number| rest == format!("-{number}")),
         }
     }
 
@@ -77,7 +77,7 @@ impl Program {
             return Ok(self.first_name().to_owned());
         };
         match self.number_at(&newest) {
-            None | Some(0) => Ok(self.first_name().to_owned()),
+            None => Ok(self.first_name().to_owned()),
             Some(MAX_NUMBER..) => {
                 Err(io::Error::other("it has the last number; rename it")).doing("add a copy after", &newest)
             }

@@ -322,7 +322,9 @@ fn a_log_beside_the_data_is_not_converted() {
 fn copies_by_the_operator_are_not_removed_with_the_imported_files() {
     let sim = BY_FLAG.imported();
     let remove = || dolmen_datadir::remove_imported(&sim, &BY_FLAG.layout(), None).unwrap();
-    sim.create_dir_all(Path::new("/d/member.etcd-20270101")).unwrap();
+    for suffix in ["20270101", "0115", "1", "0"] {
+        sim.create_dir_all(Path::new(&format!("/d/member.etcd-{suffix}"))).unwrap();
+    }
     for mine in ["/d/member.etcd/snap/tmp-before-upgrade.db", "/d/member.etcd/backup.db", "/w/member.etcd/notes"] {
         put(&sim, mine, b"mine");
         assert_eq!(remove(), [] as [PathBuf; 0], "{mine}");
