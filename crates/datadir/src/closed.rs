@@ -59,6 +59,10 @@ impl OfflineMember {
     ) -> Result<Self, MemberError> {
         let layout = Layout::new(data_dir, wal_dir);
         let lock = lock_member(&**disk, &layout)?;
+        // A store that is created here would hide from the next start that the member's own is missing.
+        if dolmen_revlog::is_absent(&**disk, &layout.store()) {
+            return Err(MemberError::NoMember { dir: data_dir.to_owned() });
+        }
         let owner = KeepOwner(layout.clone());
         let machine = Machine::open(disk.clone(), &layout.store(), config)?;
         Ok(Self { layout, machine, _owner: owner, _lock: lock })

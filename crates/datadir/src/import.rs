@@ -133,9 +133,9 @@ pub enum ImportError {
 
 /// Whether `member` has the data of an etcd.
 fn has_etcd_files(disk: &dyn Disk, layout: &Layout) -> Result<bool, DiskError> {
-    let exists = |path: PathBuf| disk.exists(&path).doing("stat", &path);
+    let db = layout.snap().join("db");
     // If both exist, etcd was started on a Dolmen member's directory; a later startup check rejects that.
-    Ok(exists(layout.snap().join("db"))? && !exists(layout.store())?)
+    Ok(disk.exists(&db).doing("stat", &db)? && dolmen_revlog::is_absent(disk, &layout.store()))
 }
 
 /// Imports an etcd data directory if there is one; `None` when there is nothing to do. Call this before anything else

@@ -34,8 +34,8 @@ pub fn set_aside(disk: &Arc<dyn Disk>, layout: &Layout, to: &Path) -> Result<Pat
     Ok(to.to_owned())
 }
 
-/// Deletes the files of a first start that was interrupted. The caller has verified that there is no log, and that the
-/// store has applied nothing. All directories stay.
+/// Deletes the files of a first start that did not finish. The caller has verified that there was no log before it, and
+/// that the store had applied nothing. All directories stay.
 ///
 /// # Errors
 /// The disk fails.

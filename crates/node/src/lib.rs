@@ -76,6 +76,6 @@ pub use role::Role;
 pub use shared::{Agreement, Handle, Shared, SlowApply, Status};
 pub use stall::Stall;
 pub use start::{
-    BALLAST_BYTES, Bootstrap, Identity, Layout, StartError, StartOptions, Started, identity, is_initialized,
-    refuse_missing_store, start,
+    BALLAST_BYTES, Bootstrap, Identity, Layout, StartError, StartOptions, Started, applied_index, identity,
+    is_initialized, refuse_missing_store, remove_received_snapshots, start,
 };

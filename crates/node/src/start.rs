@@ -250,6 +250,21 @@ pub(crate) fn open_machine(
     Ok(Machine::open(disk.clone(), &layout.store(), config.clone())?)
 }
 
+/// The index that the store has applied, which is zero if there is no store. None is created.
+///
+/// # Errors
+/// The store cannot be opened.
+pub fn applied_index(
+    disk: &Arc<dyn Disk>,
+    layout: &Layout,
+    config: dolmen_machine::Config,
+) -> Result<Index, StartError> {
+    if dolmen_revlog::is_absent(&**disk, &layout.store()) {
+        return Ok(Index::ZERO);
+    }
+    Ok(Machine::open(disk.clone(), &layout.store(), config)?.applied())
+}
+
 /// Call this before an empty store is created. A log that records a snapshot cannot replace a missing store: the log of
 /// a restore has none of the restored keys, and that of a rescue lacks its jump in revision.
 ///
@@ -454,7 +469,10 @@ fn refuse_foreign(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
 
 /// Removes the snapshots that Dolmen has received and not used: `receiving-<index>-<number>` and
 /// `<index>-<number>.snap.db`. etcd's `<index>.snap.db` may be the only copy of its data.
-fn remove_received_snapshots(disk: &dyn Disk, layout: &Layout) -> std::io::Result<()> {
+///
+/// # Errors
+/// The directory cannot be read, or a file cannot be removed.
+pub fn remove_received_snapshots(disk: &dyn Disk, layout: &Layout) -> std::io::Result<()> {
     let snap = layout.snap();
     for name in disk.read_dir(&snap)? {
         let stem = name.strip_prefix("receiving-").or_else(|| name.strip_suffix(".snap.db"));

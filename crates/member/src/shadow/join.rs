@@ -9,7 +9,6 @@ use dolmen_cli::complain;
 use dolmen_client::{Client, Error, pb};
 use dolmen_env::{Disk, RealDisk};
 use dolmen_host::start_failure::Reason;
-use dolmen_machine::Machine;
 use dolmen_net::ClientTls;
 use dolmen_node::{Bootstrap, Handle, Layout, PeerAddress, StartError};
 use dolmen_transport::{PeerClient, Transport};
@@ -67,7 +66,7 @@ impl Shadow {
         if let Some(own) = own {
             return self.resume(config, own).await.map_err(refused);
         }
-        // A join that fails deletes the member's directory, so that must hold nothing else.
+        // A join that fails deletes the store and the received snapshots, so there must be none from before.
         if has_data(config, layout)? {
             return Err(refused(format!(
                 "{} has data, but {} has no log: mount the log's disk, or use an empty --data-dir to join again",
@@ -212,9 +211,8 @@ impl Shadow {
         }
         tracing::warn!("the shadow did not finish joining, and is not in the member list");
         // A promoted shadow keeps its data, which prevents it from joining again when it is restarted.
-        if layout.member.exists()
-            && !self.report.lock().promoted
-            && let Err(error) = RealDisk.remove_dir_all(&layout.member)
+        if !self.report.lock().promoted
+            && let Err(error) = remove_own_files(layout)
         {
             tracing::warn!(%error, path = %layout.member.display(), "cannot delete the shadow's data");
         }
@@ -227,10 +225,16 @@ fn has_data(config: &Config, layout: &Layout) -> Result<bool, StartError> {
     if RealDisk.read_dir(&layout.snap()).is_ok_and(|names| !names.is_empty()) {
         return Ok(true);
     }
-    if !layout.store().is_dir() {
-        return Ok(false);
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    Ok(dolmen_node::applied_index(&disk, layout, machine_config(config))? > Index::ZERO)
+}
+
+/// Deletes the files that a join has written. The directories stay, and so does all else in them.
+fn remove_own_files(layout: &Layout) -> Result<(), Box<dyn std::error::Error>> {
+    if layout.snap().exists() {
+        dolmen_node::remove_received_snapshots(&RealDisk, layout)?;
     }
-    Ok(Machine::open(Arc::new(RealDisk), &layout.store(), machine_config(config))?.applied() > Index::ZERO)
+    Ok(dolmen_datadir::remove_unused_files(&RealDisk, layout)?)
 }
 
 /// Whether the shadow has applied its promotion.

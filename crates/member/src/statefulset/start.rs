@@ -65,12 +65,9 @@ pub async fn identify(
         return Ok((resume(pod, config, record.as_ref())?, None));
     }
     // A store without its log is damaged data, not an empty volume.
-    if disk.exists(&layout.store()).unwrap_or(true) {
-        let machine = dolmen_machine::Machine::open(disk.clone(), &layout.store(), machine_config(config));
-        let applied = machine.map_err(StartError::from)?.applied();
-        if applied.get() > 0 {
-            return Err(StartError::MissingLog { applied, dir: layout.wal.clone() }.into());
-        }
+    let applied = dolmen_node::applied_index(disk, layout, machine_config(config))?;
+    if applied.get() > 0 {
+        return Err(StartError::MissingLog { applied, dir: layout.wal.clone() }.into());
     }
     let started = Empty { pod, config, prepared: None }.run(startup_port).await;
     pod.announce(startup_port, Report::Other);

@@ -88,7 +88,9 @@ fn a_restored_log_without_its_database_is_refused_until_that_is_back() {
     let store = data.join("member/store");
     fs::create_dir(&store).expect("the start has created none");
     start().spawn().refusal().names("has neither a store nor snap/db");
-    fs::remove_dir(&store).expect("it is still empty");
+    // The tools create no store either.
+    run(&["utl", "defrag", "--data-dir", &data.display().to_string()]).names("is not the data directory");
+    start().spawn().refusal().names("has neither a store nor snap/db");
     fs::rename(&received, &db).expect("it is still there");
     started(start()).run("get key").ok().names("value");
 }

@@ -8,7 +8,7 @@ use dolmen_harness::ports::free;
 use dolmen_harness::process::Process;
 
 use super::{TIMEOUT, World, contains, ensure};
-use crate::run::Result;
+use crate::run::{self, Result};
 use crate::{member, wait};
 
 /// Adds a learner, and returns the cluster's ID and its own.
@@ -36,7 +36,7 @@ fn add_voter(world: &World, endpoint: &str, flags: &[&str]) -> Result<Process> {
     Ok(other)
 }
 
-/// Only the leader sends snapshots, so a shadow that only a follower reaches gives up.
+/// Only the leader sends snapshots, so a shadow that only a follower reaches gives up. It deletes its own files alone.
 pub fn unreachable(world: &World) -> Result {
     let flags = ["--election-timeout=3000"];
     let etcd = member::Cluster::start(&world.etcd, 1, &world.dir.join("leader"), &flags)?;
@@ -44,9 +44,14 @@ pub fn unreachable(world: &World) -> Result {
     // The socket's path is relative to the directory of the follower and the shadow.
     let mut shadow = world.shadow(&etcd, "--listen-peer-urls=unix://shadow:1");
     shadow.line = shadow.line.replace(&format!("http://{}", shadow.peer), "unix://shadow:1");
+    let files = world.dir.join("dolmen-shadow/member");
+    run::make_dir(&files)?;
+    run::write(&files.join("store.old"), "the operator's")?;
     let mut process = shadow.spawn()?;
     ensure(!process.wait_for_exit(TIMEOUT)?.success(), "it exits with 0")?;
     contains(&process.log(), "does not connect to the shadow")?;
+    ensure(files.join("store.old").exists(), "it has deleted the operator's file")?;
+    ensure(!files.join("store/MANIFEST").exists() && !files.join("acked-0").exists(), "it has left its data")?;
     world.has_members(&etcd, 2)
 }
 
