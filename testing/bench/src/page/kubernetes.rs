@@ -12,12 +12,15 @@ impl Page {
     pub(super) fn kubernetes(&mut self, results: &Results) {
         let mut table = format!(
             "\n## Kubernetes on slow disks\n\n\
-            A real API server and controller manager. For {SECONDS} s, a client creates {RATE} ConfigMaps of 4 KB a second and gets \
-            as many, at random times. **The delays are simulated:** each member has a \
-            [delayed disk](../internals/benchmarks.md#method), and all stall at the same time. A call that fails, or has no answer after \
-            10 s, counts with the time it took. Failed calls, and the controller manager's lost leader leases, are sums of all rounds.\n\n\
-            The disks are the same, but not the syncs: one of etcd's log is three requests in a row, and most of Dolmen's are \
-            [one](../internals/adr/0026-one-sync-at-a-time.md). Both servers have their default timeouts.\n\n\
+            A real API server and controller manager, on a nearly empty store without TLS. For {SECONDS} s, a client creates {RATE} \
+            ConfigMaps of 4 KB a second, and gets another one as often, at random times. **The delays are simulated:** each member has a \
+            [delayed disk](../internals/benchmarks.md#method), and all stall at the same time. Only the steady disk of 2 ms is within etcd's \
+            requirements; the others stand for disks that are overloaded or failing.\n\n\
+            A call that fails, or has no answer after 10 s, counts with the time it took. Failed calls are sums of all rounds. Lost leases \
+            are the rounds in which the controller manager lost its leadership.\n\n\
+            Both servers have their default flags, with log and store on one disk. Most syncs of etcd's log are three requests in a row, \
+            and most of Dolmen's are [one](../internals/adr/0026-one-sync-at-a-time.md). etcd also blocks reads while it commits its \
+            store, every 100 ms. Tuning etcd for such disks was not tried.\n\n\
             | members | each request to a disk | | get median, ms | get p99, ms | create median, ms | create p99, ms | failed calls | \
             lost leases |\n|---|---|---|---|---|---|---|---|---|\n"
         );

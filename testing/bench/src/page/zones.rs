@@ -8,8 +8,10 @@ const INTRODUCTION: &str = "\n## Three zones\n\n\
     Three members with mutual TLS, and etcd's Go client at each, with a watch of all keys. Calls arrive at random: two \
     transactions of 2 KB for each linearizable get. **The delays are simulated:** relays on loopback hold back the members' \
     traffic, and each member has a [delayed disk](../internals/benchmarks.md#method). The lower bound is measured through the same \
-    delays, without a client: one round trip and one sync for a write, and one round trip for a get. A write at a follower needs \
-    a second round trip, as in etcd.\n\n\
+    delays, without a client: one round trip and one sync for a write, and one round trip for a get. Two thirds of the calls go to \
+    followers, where a write needs a second round trip, and on etcd a get too. Most of Dolmen's syncs are \
+    [one request to the disk](../internals/adr/0026-one-sync-at-a-time.md) where etcd's are three, but only up to 4 MB a second, \
+    which all these loads are below.\n\n\
     | round trip; disk | writes a second | | Dolmen | etcd 3.6.18 | ratio | lower bound |\n|---|---|---|---|---|---|---|\n";
 
 /// What is measured, its figure, and that of its lower bound.
