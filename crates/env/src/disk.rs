@@ -230,8 +230,9 @@ pub trait DiskFile: Send + Sync {
     fn free_part(&self) -> bool {
         false
     }
-    /// Whether a write to blocks that were written before takes no new space, and changes nothing else on the disk.
-    fn overwrites_in_place(&self) -> bool {
+    /// Whether it is worth writing zeros ahead of appends: the file's syncs are slow, and a write to blocks that were written
+    /// before takes no new space, and changes nothing else on the disk.
+    fn gains_from_zeros(&self) -> bool {
         false
     }
     /// The file's descriptor, if it has one.

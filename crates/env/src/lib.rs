@@ -31,6 +31,7 @@ mod shortage;
 mod sim_disk;
 #[cfg(any(test, feature = "sim"))]
 mod sim_image;
+mod slow_syncs;
 mod write_behind;
 
 pub use anchored::AnchoredDisk;

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FlockOperation, StatxAttributes, StatxFlags};
@@ -15,6 +16,7 @@ use crate::file_system::{BTRFS, EXT4, OVERLAYFS, XFS, is_on};
 use crate::known_files::Writer;
 use crate::mapping::Mapping;
 use crate::shortage::retry_on_shortage;
+use crate::slow_syncs::SlowSyncs;
 
 /// The operating system's file system. Files are created with mode 0600, directories with mode 0700, and every
 /// descriptor is closed on exec, as the standard library does by default.
@@ -24,13 +26,14 @@ pub struct RealDisk;
 pub(crate) struct RealFile {
     file: File,
     path: PathBuf,
+    slow_syncs: SlowSyncs,
     /// Tells [`crate::known_files`] that the file is open for writing.
     _writer: Option<Writer>,
 }
 
 impl RealFile {
     pub(crate) fn new(file: File, path: &Path, writer: Option<Writer>) -> Self {
-        Self { file, path: path.to_owned(), _writer: writer }
+        Self { file, path: path.to_owned(), slow_syncs: SlowSyncs::default(), _writer: writer }
     }
 }
 
@@ -192,8 +195,11 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let begin = Instant::now();
         // fdatasync also writes the length if it is needed to read the data.
-        Ok(rustix::fs::fdatasync(&self.file)?)
+        rustix::fs::fdatasync(&self.file)?;
+        self.slow_syncs.record(begin.elapsed());
+        Ok(())
     }
 
     fn write_back(&self, offset: u64) -> io::Result<()> {
@@ -288,8 +294,8 @@ impl DiskFile for RealFile {
         crate::freeing::free_part(&self.file).unwrap_or(false)
     }
 
-    fn overwrites_in_place(&self) -> bool {
-        is_on(&self.file, &[EXT4, XFS])
+    fn gains_from_zeros(&self) -> bool {
+        self.slow_syncs.is_disk_slow() && is_on(&self.file, &[EXT4, XFS])
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

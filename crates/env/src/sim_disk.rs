@@ -527,7 +527,7 @@ impl SimFile {
 }
 
 impl DiskFile for SimFile {
-    fn overwrites_in_place(&self) -> bool {
+    fn gains_from_zeros(&self) -> bool {
         true
     }
 

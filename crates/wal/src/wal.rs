@@ -720,13 +720,10 @@ impl Wal {
         let piece = self.options.segment_bytes / ZEROS_DIVISOR;
         let is_large = self.encoder.buffer.len() as u64 > piece / APPENDS_PER_ZEROS;
         let is_busy = self.recent_bytes.iter().any(|bytes| *bytes > piece * ZEROS_PER_SECOND);
-        if self.written <= self.zeroed || is_large || is_busy {
+        if self.written <= self.zeroed || is_large || is_busy || !self.tail.gains_from_zeros() {
             return Ok(());
         }
         self.zeroed = self.tail_segment().bytes.min(self.written + piece);
-        if !self.tail.overwrites_in_place() {
-            return Ok(());
-        }
         // One large write would leave large pages in the cache, which every small append and sync would have to walk.
         for offset in (self.written..self.zeroed).step_by(ZEROS.len()) {
             let len = (self.zeroed - offset).min(ZEROS.len() as u64);
