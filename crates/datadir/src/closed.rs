@@ -59,7 +59,7 @@ impl OfflineMember {
     ) -> Result<Self, MemberError> {
         let layout = Layout::new(data_dir, wal_dir);
         let lock = lock_member(&**disk, &layout)?;
-        // A store that is created here would hide from the next start that the member's own is missing.
+        // A store that is created here would prevent the import of a database that is put back later.
         if dolmen_revlog::is_absent(&**disk, &layout.store()) {
             return Err(MemberError::NoMember { dir: data_dir.to_owned() });
         }

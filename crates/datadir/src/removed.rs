@@ -46,5 +46,6 @@ pub fn remove_unused_files(disk: &dyn Disk, layout: &Layout) -> Result<(), DiskE
     };
     remove_from(&layout.wal, &is_log_file)?;
     remove_from(&layout.member, &|name| MEMBER_FILES.contains(&name))?;
-    remove_from(&layout.store(), &|name| name != "lost+found")
+    let store = layout.store();
+    remove_from(&store, &|name| dolmen_revlog::is_store_file(name) || layout.ballasts().contains(&store.join(name)))
 }

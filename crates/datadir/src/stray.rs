@@ -50,6 +50,10 @@ fn is_unused(disk: &Arc<dyn Disk>, layout: &Layout, db: &Path) -> Option<bool> {
     let config = dolmen_machine::Config::default();
     let stored =
         OfflineMember::open(disk, parent_of(&layout.member), Some(&layout.wal), config).ok()?.machine.applied();
+    // Beside a store without data, the database may be from a restore.
+    if stored == Index::ZERO {
+        return None;
+    }
     let from = Wal::newest_mark(&**disk, layout.log(), stored).ok()??;
     let log = Wal::read(&**disk, layout.log(), from.position()).ok()?;
     // A database that is ahead of the log came from elsewhere.

@@ -77,5 +77,5 @@ pub use shared::{Agreement, Handle, Shared, SlowApply, Status};
 pub use stall::Stall;
 pub use start::{
     BALLAST_BYTES, Bootstrap, Identity, Layout, StartError, StartOptions, Started, applied_index, identity,
-    is_initialized, refuse_missing_store, remove_received_snapshots, start,
+    is_initialized, open_machine, remove_received_snapshots, start,
 };

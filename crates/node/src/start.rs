@@ -240,14 +240,24 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
     Ok(Started { node, wal, lock })
 }
 
-/// Opens the store, or creates it.
-pub(crate) fn open_machine(
+/// Opens the store, or creates it if the log can fill it.
+///
+/// # Errors
+/// `MissingStore`, or the files cannot be read.
+pub fn open_machine(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
     config: &dolmen_machine::Config,
 ) -> Result<Machine, StartError> {
-    refuse_missing_store(&**disk, layout)?;
-    Ok(Machine::open(disk.clone(), &layout.store(), config.clone())?)
+    // A start that is refused leaves no store, which would prevent the import of a database.
+    if dolmen_revlog::is_absent(&**disk, &layout.store()) {
+        check_log_has_everything(&**disk, layout)?;
+    }
+    let machine = Machine::open(disk.clone(), &layout.store(), config.clone())?;
+    if machine.applied() == Index::ZERO {
+        check_log_has_everything(&**disk, layout)?;
+    }
+    Ok(machine)
 }
 
 /// The index that the store has applied, which is zero if there is no store. None is created.
@@ -265,13 +275,10 @@ pub fn applied_index(
     Ok(Machine::open(disk.clone(), &layout.store(), config)?.applied())
 }
 
-/// Call this before an empty store is created. A log that records a snapshot cannot replace a missing store: the log of
-/// a restore has none of the restored keys, and that of a rescue lacks its jump in revision.
-///
-/// # Errors
-/// `MissingStore`, or the files cannot be read.
-pub fn refuse_missing_store(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
-    if !dolmen_revlog::is_absent(disk, &layout.store()) || !is_initialized(disk, layout)? {
+/// A log that records a snapshot cannot fill an empty store: the log of a restore has none of the restored keys, and that
+/// of a rescue lacks its jump in revision.
+fn check_log_has_everything(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
+    if !is_initialized(disk, layout)? {
         return Ok(());
     }
     match Wal::snapshots(disk, layout.log())?.last().map(|mark| mark.position().index) {

@@ -57,6 +57,11 @@ pub fn is_absent(disk: &dyn Disk, dir: &Path) -> bool {
     }
 }
 
+/// Whether a store gives this name to a file.
+pub fn is_store_file(name: &str) -> bool {
+    name == LOCK || name.strip_suffix(".tmp").unwrap_or(name) == MANIFEST || file_id(name).is_some()
+}
+
 /// Opens the store: the MANIFEST, then the sealed segments that it names, then the active file. The result is written to a
 /// new MANIFEST. No file is removed.
 pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<Opened, Error> {

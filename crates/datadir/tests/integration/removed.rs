@@ -95,12 +95,12 @@ fn an_interrupted_first_start_is_removed_from_its_directories() {
     for dir in [layout().store(), layout().snap(), layout().wal] {
         sim.create_dir_all(&dir).unwrap();
     }
-    for name in ["LOCK", "acked-0", "store/MANIFEST", "wal/0.tmp", "notes", "snap/db"] {
+    for name in ["LOCK", "acked-0", "store/MANIFEST", "store/spare", "store/notes", "wal/0.tmp", "notes", "snap/db"] {
         put(&sim, &format!("/d/member/{name}"), b"");
     }
     remove_unused_files(&*mounted(&sim, MOUNTS[3]), &layout()).unwrap();
     assert_eq!(
         files(&sim, Path::new("/d")).into_keys().collect::<Vec<_>>(),
-        ["/d/member/notes", "/d/member/snap/db"].map(PathBuf::from)
+        ["/d/member/notes", "/d/member/snap/db", "/d/member/store/notes"].map(PathBuf::from)
     );
 }

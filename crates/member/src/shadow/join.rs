@@ -229,12 +229,16 @@ fn has_data(config: &Config, layout: &Layout) -> Result<bool, StartError> {
     Ok(dolmen_node::applied_index(&disk, layout, machine_config(config))? > Index::ZERO)
 }
 
-/// Deletes the files that a join has written. The directories stay, and so does all else in them.
+/// Deletes the files that a join has written. Only directories that are then empty go too.
 fn remove_own_files(layout: &Layout) -> Result<(), Box<dyn std::error::Error>> {
-    if layout.snap().exists() {
+    if layout.snap().is_dir() {
         dolmen_node::remove_received_snapshots(&RealDisk, layout)?;
     }
-    Ok(dolmen_datadir::remove_unused_files(&RealDisk, layout)?)
+    dolmen_datadir::remove_unused_files(&RealDisk, layout)?;
+    for dir in [layout.snap(), layout.store(), layout.member.join("wal"), layout.member.clone()] {
+        let _may_be_in_use = std::fs::remove_dir(dir);
+    }
+    Ok(())
 }
 
 /// Whether the shadow has applied its promotion.

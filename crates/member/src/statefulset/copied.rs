@@ -49,8 +49,9 @@ impl<'a> Copied<'a> {
             return Ok(None);
         }
         // A member that has lost only its store may be able to rebuild it from the log.
-        dolmen_node::refuse_missing_store(&*volume.disk, &volume.layout)?;
-        volume.change(|disk| disk.create_dir_all(&volume.layout.store()))?;
+        if dolmen_revlog::is_absent(&*volume.disk, &volume.layout.store()) {
+            drop(dolmen_node::open_machine(&volume.disk, &volume.layout, &machine_config(config))?);
+        }
         let stored = dolmen_datadir::stored_peers(&volume.disk, &volume.data_dir, machine_config(config));
         let StoredPeers { urls, last } = stored.map_err(|error| unreadable(pod, error))?;
         let other = match urls.get(&own.member_id) {

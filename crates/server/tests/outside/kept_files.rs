@@ -2,8 +2,11 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use dolmen_env::{Disk, RealDisk};
+use dolmen_node::Layout;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::backups::status;
@@ -91,7 +94,17 @@ fn a_restored_log_without_its_database_is_refused_until_that_is_back() {
     // The tools create no store either.
     run(&["utl", "defrag", "--data-dir", &data.display().to_string()]).names("is not the data directory");
     start().spawn().refusal().names("has neither a store nor snap/db");
+
+    // A store without data, as an interrupted first start leaves it.
+    let (disk, without_log): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Layout::new(&data, Some(&data.join("none"))));
+    drop(dolmen_node::open_machine(&disk, &without_log, &Default::default()).expect("a new store"));
+    start().spawn().refusal().names("has neither a store nor snap/db");
     fs::rename(&received, &db).expect("it is still there");
+    start().spawn().refusal().names("move this file away");
+
+    for file in store.read_dir().expect("readable") {
+        fs::remove_file(file.expect("an entry").path()).expect("a file");
+    }
     started(start()).run("get key").ok().names("value");
 }
 

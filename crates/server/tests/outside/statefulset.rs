@@ -293,6 +293,16 @@ fn copied_volumes_stay_out_of_the_original_and_continue_as_a_separate_cluster() 
 }
 
 #[test]
+fn a_young_member_that_has_lost_its_store_rebuilds_it_from_the_log() {
+    let mut pods = three(Pods::new(3));
+    let ids = pods.voters(3);
+    pods.process(0).kill();
+    std::fs::remove_dir_all(pods.volume(0).join("member/store")).expect("it has a store");
+    pods.start([0]);
+    assert_eq!((pods.voters(3), pods.keys(0)), (ids, vec!["first".to_owned()]));
+}
+
+#[test]
 fn a_pod_joins_through_a_slow_api() {
     let mut pods = Pods::new(1);
     pods.start([0]);

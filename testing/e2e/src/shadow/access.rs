@@ -71,13 +71,14 @@ pub fn refusals(world: &World) -> Result {
     refused(with("--data-dir=m0"), "a member that is no shadow")?;
     refused(world.dolmen(&format!("{} --force-new-cluster", shadow.line)), "does not take")?;
     refused(world.dolmen(&format!("shadow report --endpoints={endpoint}")), "is no shadow")?;
-    // The store is opened after the learner was added.
+    // The folder for snapshots is created after the learner was added.
     run::make_dir(&world.dir.join("dolmen-shadow/member"))?;
-    for file in ["shadow-report", "member/store"] {
+    for file in ["shadow-report", "member/snap"] {
         run::write(&world.dir.join("dolmen-shadow").join(file), "")?;
     }
     refused(world.dolmen("serve --data-dir=dolmen-shadow"), "belongs to a shadow")?;
     refused(world.dolmen(&shadow.line), "is not in the member list")?;
+    run::remove(&world.dir.join("dolmen-shadow/member"))?;
     world.has_members(&etcd, 1)?;
 
     // What a shadow leaves that is killed while it joins.

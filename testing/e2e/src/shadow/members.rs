@@ -46,12 +46,13 @@ pub fn unreachable(world: &World) -> Result {
     shadow.line = shadow.line.replace(&format!("http://{}", shadow.peer), "unix://shadow:1");
     let files = world.dir.join("dolmen-shadow/member");
     run::make_dir(&files)?;
+    run::write(&files.with_file_name("shadow-report"), "")?;
     run::write(&files.join("store.old"), "the operator's")?;
     let mut process = shadow.spawn()?;
     ensure(!process.wait_for_exit(TIMEOUT)?.success(), "it exits with 0")?;
     contains(&process.log(), "does not connect to the shadow")?;
     ensure(files.join("store.old").exists(), "it has deleted the operator's file")?;
-    ensure(!files.join("store/MANIFEST").exists() && !files.join("acked-0").exists(), "it has left its data")?;
+    ensure(["store", "wal", "acked-0"].iter().all(|name| !files.join(name).exists()), "it has left its data")?;
     world.has_members(&etcd, 2)
 }
 
