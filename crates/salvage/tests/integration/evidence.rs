@@ -179,6 +179,7 @@ fn an_interrupted_commit_is_no_damage_and_is_exact_if_the_log_goes_beyond_it() {
         edit(&member.database(), |bytes| commit_index(bytes, 6));
         let report = member.salvage();
         assert!(report.losses == losses && report.damaged_files.is_empty(), "{report:?}");
+        assert_eq!(report.is_exact(), losses.is_empty(), "{report:?}");
     }
 }
 
