@@ -126,6 +126,8 @@ pub enum StartError {
          its cluster and start it again with an empty data directory and log"
     )]
     MissingStore { index: Index, member: PathBuf, wal: PathBuf },
+    #[error("the store in {store} has no data, and prevents the import of {db}: move the store's files away")]
+    EmptyStore { store: PathBuf, db: PathBuf },
     #[error(
         "the first start of {dir} was interrupted, and its member list differs from the one configured now: remove \
          {dir}, which has no data yet, or start with the original --initial-cluster and --initial-cluster-token"
@@ -243,18 +245,19 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
 /// Opens the store, or creates it if the log can fill it.
 ///
 /// # Errors
-/// `MissingStore`, or the files cannot be read.
+/// `MissingStore`, `EmptyStore`, or the files cannot be read.
 pub fn open_machine(
     disk: &Arc<dyn Disk>,
     layout: &Layout,
     config: &dolmen_machine::Config,
 ) -> Result<Machine, StartError> {
     // A start that is refused leaves no store, which would prevent the import of a database.
-    if dolmen_revlog::is_absent(&**disk, &layout.store()) {
+    let is_new = dolmen_revlog::is_absent(&**disk, &layout.store());
+    if is_new {
         check_log_has_everything(&**disk, layout)?;
     }
     let machine = Machine::open(disk.clone(), &layout.store(), config.clone())?;
-    if machine.applied() == Index::ZERO {
+    if !is_new && machine.applied() == Index::ZERO {
         check_log_has_everything(&**disk, layout)?;
     }
     Ok(machine)
@@ -281,8 +284,10 @@ fn check_log_has_everything(disk: &dyn Disk, layout: &Layout) -> Result<(), Star
     if !is_initialized(disk, layout)? {
         return Ok(());
     }
+    let db = layout.snap().join("db");
     match Wal::snapshots(disk, layout.log())?.last().map(|mark| mark.position().index) {
         None | Some(Index::ZERO) => Ok(()),
+        Some(_) if disk.exists(&db).unwrap_or(false) => Err(StartError::EmptyStore { store: layout.store(), db }),
         Some(index) => Err(StartError::MissingStore { index, member: layout.member.clone(), wal: layout.wal.clone() }),
     }
 }

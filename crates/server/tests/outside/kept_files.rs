@@ -100,7 +100,7 @@ fn a_restored_log_without_its_database_is_refused_until_that_is_back() {
     drop(dolmen_node::open_machine(&disk, &without_log, &Default::default()).expect("a new store"));
     start().spawn().refusal().names("has neither a store nor snap/db");
     fs::rename(&received, &db).expect("it is still there");
-    start().spawn().refusal().names("move this file away");
+    start().spawn().refusal().names("has no data, and prevents the import");
 
     for file in store.read_dir().expect("readable") {
         fs::remove_file(file.expect("an entry").path()).expect("a file");
