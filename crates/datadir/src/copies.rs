@@ -38,7 +38,10 @@ impl Program {
     pub(crate) fn number_of(self, name: &str) -> Option<u64> {
         match name.strip_prefix(self.first_name())? {
             "" => Some(1),
-            rest => (2..=MAX_NUMBER).find(|number| rest == format!("-{number}")),
+            rest => {
+                let digits = rest.strip_prefix('-')?;
+                digits.parse().ok().filter(|number| (2..=MAX_NUMBER).contains(number) && number.to_string() == digits)
+            }
         }
     }
 

@@ -43,16 +43,12 @@ fn is_only_handle(file: &File) -> bool {
     // SAFETY: the descriptor is open, and these commands take an integer.
     #[allow(unsafe_code)]
     let control = |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 };
-    has_known_leases(file)
+    is_on(file, &FILE_SYSTEMS)
         // When a leased file is opened, which is possible through /proc, the lease holder gets a signal. The default,
         // SIGIO, would end the process.
         && control(F_SETSIG, libc::SIGURG)
         && control(libc::F_SETLEASE, libc::F_WRLCK)
         && control(libc::F_SETLEASE, libc::F_UNLCK)
-}
-
-fn has_known_leases(file: &File) -> bool {
-    is_on(file, &FILE_SYSTEMS)
 }
 
 #[cfg(test)]
@@ -80,7 +76,7 @@ mod tests {
         stays("it is mapped");
         drop(mapping);
 
-        let expected = if has_known_leases(&File::open(&dir).unwrap()) { &[2 * PART, PART][..] } else { &[] };
+        let expected = if is_on(&File::open(&dir).unwrap(), &FILE_SYSTEMS) { &[2 * PART, PART][..] } else { &[] };
         // Another test's child process holds the reader's descriptor until it executes its program.
         let (begin, mut lengths) = (Instant::now(), Vec::new());
         loop {

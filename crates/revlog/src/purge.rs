@@ -14,8 +14,8 @@ use crate::reclaim::{Source, Task};
 #[derive(Default)]
 pub(crate) struct Purges {
     waiting: VecDeque<Purge>,
-    /// Set from the last step of a purge until the files of the segments that were replaced before are gone: the ids of those
-    /// that still have readers. Any rewrite may have replaced a segment with records to purge.
+    /// The ids of the replaced segments that had readers at the last step of a purge. It is set until their files are gone,
+    /// because any rewrite may have replaced a segment with records to purge.
     replaced: Option<Vec<u64>>,
 }
 
