@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use dolmen_revlog::{Table, TableOp, Tables};
 use dolmen_types::marks::{MARK_MILLIS, Mark, clear_contradicted};
 
-use super::{Index, MARKS_IN_ROW, NOT_TIMES, Times, add, reversal, write};
+use super::{INTERLEAVED_MARKS, Index, MARKS_IN_ROW, NOT_TIMES, Times, add, reversal, write};
 
 /// The row with [`Index::thinned_before`]: [`NOT_TIMES`], then 8 bytes, big-endian.
 const THINNED_ROW: &[u8] = b"dolmenTimesThinned";
@@ -24,6 +24,8 @@ const MAX_OLD_ROWS: usize = 512;
 const ROWS_THINNED_AT_ONCE: usize = 2048;
 /// Number of later rows that are searched for a reversal that contradicts the old ones.
 const ROWS_AHEAD: usize = rows_for(MARGIN_MILLIS);
+/// Small reversals are kept only if they are [`INTERLEAVED_MARKS`] apart, so times take at most this many times more rows.
+const MAX_EXTRA_ROWS_FACTOR: usize = MARKS_IN_ROW / INTERLEAVED_MARKS;
 
 /// Number of rows that hold the times of a period with a write in every second.
 const fn rows_for(millis: u64) -> usize {
@@ -35,7 +37,11 @@ impl Times {
     /// Only their number decides, so a wrong clock cannot cost any of these.
     pub(crate) fn thin(&self, history_keep_millis: u64, ops: &mut Vec<TableOp>) {
         let complete = rows_for(history_keep_millis.saturating_add(MARGIN_MILLIS));
-        let old = self.index.read().rows.len().saturating_sub(complete);
+        let index = self.index.read();
+        // Each reversal ends a row before it is full.
+        let extra = index.reversals.len().min(complete.saturating_mul(MAX_EXTRA_ROWS_FACTOR));
+        let old = index.rows.len().saturating_sub(complete).saturating_sub(extra);
+        drop(index);
         if old >= MAX_OLD_ROWS {
             self.index.write().thin_oldest(old.min(ROWS_THINNED_AT_ONCE), ops);
         }
@@ -234,15 +240,27 @@ mod tests {
     }
 
     #[test]
+    fn a_member_whose_clock_is_seconds_ahead_costs_no_times_of_the_history() {
+        let mut world = World::default();
+        for number in 0..DAY / 2_000 {
+            let ahead = if number % 7 == 0 { 9_000 } else { 0 };
+            world.note(2 + number as i64, START + number * 2_000 + ahead);
+        }
+        assert!(rows(&world.tables).len() > rows_for(3 * DAY) + MAX_OLD_ROWS);
+        assert_eq!(thin(&mut world, DAY), 0);
+    }
+
+    #[test]
     fn clocks_that_differ_all_the_time_do_not_stop_the_thinning() {
         let mut world = World::default();
-        for first in (2..).step_by(2).take(2 * rows_for(MARGIN_MILLIS)) {
+        let kept = (1 + MAX_EXTRA_ROWS_FACTOR) * rows_for(MARGIN_MILLIS);
+        for first in (2..).step_by(2).take(2 * kept) {
             let time = START + first as u64 * MARK_MILLIS;
             world.tables.apply(write(first, Some(&vec![(first, time), (first + 1, time + 600_000)])));
         }
         world.restart();
         thin(&mut world, 0);
-        assert!(rows(&world.tables).len() < rows_for(MARGIN_MILLIS) + MAX_OLD_ROWS);
+        assert!(rows(&world.tables).len() < kept + MAX_OLD_ROWS);
     }
 
     /// The stored sample of this format.
