@@ -139,8 +139,11 @@ fn has_only_files_of_etcd(disk: &dyn Disk, copy: &Path) -> bool {
         names_in(disk, dir).is_ok_and(|names| names.iter().all(|name| name == "lost+found" || is_known(name)))
     };
     let is_of_member =
-        |name: &str| ["snap", "wal"].contains(&name) || MEMBER_FILES.contains(&name) || is_log_file(name);
-    has_only(copy, is_of_member) && has_only(&copy.join("snap"), is_snap_file)
+        |name: &str| ["snap", "store", "wal"].contains(&name) || MEMBER_FILES.contains(&name) || is_log_file(name);
+    // An import also moves an empty folder for the store aside.
+    has_only(copy, is_of_member)
+        && has_only(&copy.join("snap"), is_snap_file)
+        && has_only(&copy.join("store"), |_| false)
 }
 
 /// Whether etcd writes a file of this name to `member/snap`.

@@ -61,6 +61,8 @@ pub enum ExportError {
     Wal(#[from] WalError),
     #[error("the store is at index {applied}, but no log begins at or below that index: WAL files are missing")]
     MissingLog { applied: Index },
+    #[error(transparent)]
+    MissingData(Box<dolmen_node::StartError>),
     #[error(
         "the end of the log of {dir:?} is missing, as in a copy of a running member, so this member must not vote \
          in its cluster: make it a single-member cluster with `dolmen rescue`, start and stop it once, and then \
@@ -223,6 +225,10 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recov
         return Err(ExportError::Misplaced(found));
     }
     let (dir, applied) = (&member.layout.wal, member.machine.applied());
+    if applied == Index::ZERO {
+        dolmen_node::check_log_has_everything(disk, &member.layout)
+            .map_err(|error| ExportError::MissingData(Box::new(error)))?;
+    }
     let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
     let position = LogPosition { index: applied, term: member.machine.applied_term() };
     let mut in_log = log.snapshots.iter().map(walpb::Snapshot::position).chain(log.entries.iter().map(Entry::position));

@@ -215,7 +215,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
     disk.create_dir_all(&layout.member).map_err(directory)?;
     let lock = lock(&*disk, layout)?;
     disk.create_dir_all(&layout.snap()).map_err(directory)?;
-    refuse_foreign(&*disk, layout)?;
+    refuse_foreign(&disk, layout, &options.machine)?;
     remove_received_snapshots(&*disk, layout).map_err(directory)?;
 
     let metadata = Metadata { node_id: config.member_id, cluster_id: config.cluster_id };
@@ -280,7 +280,10 @@ pub fn applied_index(
 
 /// A log that records a snapshot cannot fill an empty store: the log of a restore has none of the restored keys, and that
 /// of a rescue lacks its jump in revision.
-fn check_log_has_everything(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
+///
+/// # Errors
+/// `MissingStore`, `EmptyStore`, or the log cannot be read.
+pub fn check_log_has_everything(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
     if !is_initialized(disk, layout)? {
         return Ok(());
     }
@@ -470,13 +473,16 @@ fn raft_config(config: &Config, applied: Index) -> dolmen_raft::Config {
 
 /// Rejects a directory with both an etcd database and a store of ours: only the operator can know which one has the newer
 /// data.
-fn refuse_foreign(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
+fn refuse_foreign(disk: &Arc<dyn Disk>, layout: &Layout, config: &dolmen_machine::Config) -> Result<(), StartError> {
     let db = layout.snap().join("db");
-    match disk.exists(&db) {
-        Ok(true) => Err(StartError::ForeignDatabase { db }),
-        Ok(false) => Ok(()),
-        Err(source) => Err(StartError::Directory { dir: layout.member.clone(), source }),
+    if !disk.exists(&db).map_err(|source| StartError::Directory { dir: layout.member.clone(), source })? {
+        return Ok(());
     }
+    // Beside a store without data, the database may be the only copy.
+    if matches!(applied_index(disk, layout, config.clone()), Ok(Index::ZERO)) {
+        check_log_has_everything(&**disk, layout)?;
+    }
+    Err(StartError::ForeignDatabase { db })
 }
 
 /// Removes the snapshots that Dolmen has received and not used: `receiving-<index>-<number>` and

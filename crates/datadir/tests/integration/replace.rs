@@ -325,7 +325,13 @@ fn copies_by_the_operator_are_not_removed_with_the_imported_files() {
     for suffix in ["20270101", "0115", "1", "0"] {
         sim.create_dir_all(Path::new(&format!("/d/member.etcd-{suffix}"))).unwrap();
     }
-    for mine in ["/d/member.etcd/snap/tmp-before-upgrade.db", "/d/member.etcd/backup.db", "/w/member.etcd/notes"] {
+    sim.create_dir_all(Path::new("/d/member.etcd/store")).unwrap();
+    for mine in [
+        "/d/member.etcd/snap/tmp-before-upgrade.db",
+        "/d/member.etcd/backup.db",
+        "/d/member.etcd/store/notes",
+        "/w/member.etcd/notes",
+    ] {
         put(&sim, mine, b"mine");
         assert_eq!(remove(), [] as [PathBuf; 0], "{mine}");
         sim.remove_file(Path::new(mine)).unwrap();

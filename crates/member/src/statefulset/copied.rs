@@ -158,6 +158,7 @@ fn unreadable(pod: &Pod, error: ExportError) -> Failure {
     match error {
         ExportError::Wal(error) => StartError::from(error).into(),
         ExportError::Member(MemberError::Open(error)) => StartError::from(error).into(),
+        ExportError::MissingData(error) => (*error).into(),
         ExportError::MissingLog { applied } => {
             StartError::MissingLog { applied, dir: pod.volume.layout.wal.clone() }.into()
         }

@@ -96,16 +96,30 @@ fn a_restored_log_without_its_database_is_refused_until_that_is_back() {
     start().spawn().refusal().names("has neither a store nor snap/db");
 
     // A store without data, as an interrupted first start leaves it.
-    let (disk, without_log): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Layout::new(&data, Some(&data.join("none"))));
-    drop(dolmen_node::open_machine(&disk, &without_log, &Default::default()).expect("a new store"));
+    let add_empty_store = |data: &Path| {
+        let (disk, without_log): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Layout::new(data, Some(&data.join("none"))));
+        drop(dolmen_node::open_machine(&disk, &without_log, &Default::default()).expect("a new store"));
+    };
+    add_empty_store(&data);
     start().spawn().refusal().names("has neither a store nor snap/db");
     fs::rename(&received, &db).expect("it is still there");
     start().spawn().refusal().names("has no data, and prevents the import");
+    let (from, to) = (data.display().to_string(), scratch.path().join("exported").display().to_string());
+    run(&["utl", "export", "--data-dir", &from, "--to", &to]).exits(1).names("has no data, and prevents the import");
+    run(&["rescue", &from]).exits(1).names("has no data, and prevents the import");
 
     for file in store.read_dir().expect("readable") {
         fs::remove_file(file.expect("an entry").path()).expect("a file");
     }
-    started(start()).run("get key").ok().names("value");
+    let mut server = started(start());
+    server.run("get key").ok().names("value");
+    server.stop();
+
+    // The same beside the files of an etcd that has run.
+    run(&["utl", "export", "--data-dir", &from, "--to", &to]).ok();
+    add_empty_store(Path::new(&to));
+    let exported = Start { ports: Some(ports), ..Start::on(Path::new(&to)) };
+    exported.spawn().refusal().names("has no data, and prevents the import");
 }
 
 #[test]
