@@ -113,7 +113,8 @@ impl Misplaced {
             return "Stop the member, run this command as root on its host, and start it again".to_owned();
         }
         format!(
-            "Keep both logs, and replace this member with an empty one; without a quorum, run `dolmen rescue`. Afterwards, \
+            "Keep both logs, and replace this member with an empty one; without a quorum, run `dolmen rescue`. If it is \
+             the only member, stop it first, and see what `dolmen salvage` recovers from each log. Afterwards, \
              remove the empty folder {}/wal, which ends this warning",
             self.copy
         )

@@ -93,6 +93,11 @@ impl Source {
         Ok(Self { data, wal_dir: given_log(wal_dir)?.or(beside), is_log_given, member, _locks: Vec::new() })
     }
 
+    /// The folder `member`, if the data is in one.
+    pub fn member(&self) -> Option<&Path> {
+        self.member.as_deref()
+    }
+
     /// The folders that are read.
     pub fn folders(&self) -> impl Iterator<Item = &Path> {
         self.member.iter().chain(&self.wal_dir).map(PathBuf::as_path)

@@ -13,6 +13,9 @@ use dolmen_backup::command_line::NO_KEY;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note};
+use dolmen_datadir::{Misplaced, Misplacement, misplaced};
+use dolmen_env::RealDisk;
+use dolmen_node::Layout;
 use dolmen_salvage::{Error, Options, Report, Source, Step};
 use dolmen_unpack::{Opener, Remains};
 use dolmen_utl::commands::datadir::with_causes;
@@ -59,6 +62,9 @@ fn run(call: &Call) -> Result<(), Failure> {
     let root_password = root_password(call)?;
     let temp_dir = target.map_or_else(std::env::temp_dir, |target| folder_of(target).to_owned());
     let source = open(call, path, &temp_dir)?;
+    if !call.changed("wal-dir") {
+        refuse_covered_log(&source)?;
+    }
     if source.folders().any(|folder| is_inside(&temp_dir, folder)) {
         return Err(inside_source(&temp_dir));
     }
@@ -186,6 +192,21 @@ fn open(call: &Call, path: &Path, temp_dir: &Path) -> Result<Source, Failure> {
         note(escape::line(format!("warning: {damage}")));
     }
     Source::file(path, snapshot.file, damage.is_some(), wal_dir.as_deref()).map_err(failure)
+}
+
+/// The log that such a member shows is etcd's old one, and no file in it tells of the later writes.
+fn refuse_covered_log(source: &Source) -> Result<(), Failure> {
+    let Some(member) = source.member().and_then(|member| member.canonicalize().ok()) else { return Ok(()) };
+    let layout = Layout { wal: member.join("wal"), member };
+    let is_covered = |found: &Misplaced| matches!(found.kind, Misplacement::Covered | Misplacement::RanOnOldLog);
+    let Some(found) = misplaced(&RealDisk, &layout).filter(is_covered) else { return Ok(()) };
+    let wal = layout.wal.display();
+    let own = match found.kind {
+        Misplacement::Covered => "start the member, which prints the command that repairs this".to_owned(),
+        _ => format!("to salvage with the member's own log, unmount {wal}"),
+    };
+    Err(Failure::new(REFUSED, escape::line(found.problem()))
+        .hint(escape::line(format!("{own}; to salvage with the log on the mounted disk, give {wal} as --wal-dir"))))
 }
 
 fn write(source: &Source, options: &Options<'_>, target: &Path) -> Result<Report, Failure> {
