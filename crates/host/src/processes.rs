@@ -53,7 +53,7 @@ impl Process {
 
     /// Whether the program's name suggests a server. This is only a cheap filter: tools such as etcdctl match too.
     pub fn is_named_like_a_server(&self) -> bool {
-        self.name.starts_with("etcd") || self.name == "dolmen"
+        self.name.starts_with("etcd") || is_named(&self.name, "dolmen")
     }
 
     /// The program and its arguments.
@@ -143,16 +143,20 @@ fn unit_of(control_group: &str) -> Option<&str> {
     last.strip_suffix(".service").filter(|_| is_of_system)
 }
 
+/// Whether `program` is `name`, with or without a version after it.
+fn is_named(program: &str, name: &str) -> bool {
+    let version = program.strip_prefix(name).map(|rest| rest.trim_start_matches(['-', 'v']));
+    version.is_some_and(|version| version.chars().all(|it| it.is_ascii_digit() || it == '.'))
+}
+
 /// The arguments of a command line that starts a member; `None` for tools, proxies, shadows and other programs.
 pub fn member_arguments(words: &[String]) -> Option<&[String]> {
     let (program, arguments) = words.split_first()?;
     let program = program.rsplit('/').next()?;
-    let version = program.strip_prefix("etcd").map(|rest| rest.trim_start_matches(['-', 'v']));
-    let is_etcd = version.is_some_and(|version| version.chars().all(|it| it.is_ascii_digit() || it == '.'));
     match arguments.first().map(String::as_str) {
         Some("gateway" | "grpc-proxy") => None,
-        _ if is_etcd => Some(arguments),
-        _ if program != "dolmen" => None,
+        _ if is_named(program, "etcd") => Some(arguments),
+        _ if !is_named(program, "dolmen") => None,
         Some("serve") => Some(&arguments[1..]),
         // Tools can also begin with flags, but not with these.
         Some(flag) if ["--name", "--data-dir", "--config-file", "--listen-"].iter().any(|it| flag.starts_with(it)) => {
@@ -200,10 +204,17 @@ mod tests {
     fn only_servers_are_members() {
         let is_member =
             |line: &str| member_arguments(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).is_some();
-        for line in ["/bin/etcd", "etcd-v3.5.1 --name a", "dolmen serve", "dolmen --name=a"] {
+        for line in ["/bin/etcd", "etcd-v3.5.1 --name a", "dolmen serve", "dolmen --name=a", "./dolmen-0.4.0 serve"] {
             assert!(is_member(line), "{line}");
         }
-        for line in ["etcdctl get a", "etcd grpc-proxy start", "dolmen shadow", "dolmen --user a doctor", "dolmen"] {
+        for line in [
+            "etcdctl get a",
+            "etcd grpc-proxy start",
+            "dolmen shadow",
+            "dolmen --user a doctor",
+            "dolmen",
+            "dolmen-load --name=a",
+        ] {
             assert!(!is_member(line), "{line}");
         }
     }
