@@ -58,6 +58,7 @@ pub fn write(binary: &Path, notices: &Path, site: &Path, out: &Path) -> Result<V
     put(&data, "etc/default/dolmen", Content::Copy(&root.join("deploy/systemd/dolmen.default")))?;
     let copyright = concat!(include_str!("../../../NOTICE"), "\n", include_str!("../../../LICENSE"));
     put(&data, "usr/share/doc/dolmen/copyright", Content::Text(copyright))?;
+    put(&data, "usr/share/doc/dolmen/CHANGELOG.md", Content::Copy(&root.join("CHANGELOG.md")))?;
     for file in notices::FILES {
         put(&data, format!("usr/share/doc/dolmen/{file}"), Content::Copy(&notices.join(file)))?;
     }
@@ -72,10 +73,9 @@ pub fn write_as_etcd(binary: &Path, release: &str, notices: &Path, out: &Path) -
     let scratch = Scratch::new("dist-etcd")?;
     let name = format!("etcd-v{release}-linux-{}", MACHINE.1);
     let tree = scratch.dir.join(&name);
-    put(&tree, "dolmen", Content::Program(binary))?;
-    // Installers copy single programs, which would leave symbolic links dangling.
-    for program in ["etcd", "etcdctl", "etcdutl"] {
-        put(&tree, program, Content::HardLink("dolmen"))?;
+    // Installers extract or copy single programs, which does not work with links.
+    for program in ["dolmen", "etcd", "etcdctl", "etcdutl"] {
+        put(&tree, program, Content::Program(binary))?;
     }
     for file in ["LICENSE", "NOTICE", "README.md"] {
         put(&tree, file, Content::Copy(&run::root().join(file)))?;
@@ -185,6 +185,7 @@ mod tests {
             ("data.tar.gz", ["/usr/lib/systemd/system/dolmen.service", "/usr/lib/sysusers.d/dolmen.conf"]),
             (names[0].as_str(), ["/THIRD-PARTY-NOTICES", "/sbom.cdx.json"]),
             ("data.tar.gz", ["/doc/dolmen/THIRD-PARTY-NOTICES", "/doc/dolmen/sbom.cdx.json"]),
+            ("data.tar.gz", ["/doc/dolmen/CHANGELOG.md", "/doc/dolmen/copyright"]),
             (names[0].as_str(), ["/manual/index.html", "/man/dolmen.1"]),
             ("control.tar.gz", ["/prerm", "/postinst"]),
             (names[2].as_str(), ["dolmen/Chart.yaml", "dolmen/files/rules.yaml"]),
@@ -204,9 +205,11 @@ mod tests {
             write_as_etcd(Path::new("/bin/echo"), "3.7.3-a", &scratch.tmp(), &scratch.dir).expect("a tarball");
         let folder = format!("etcd-v3.7.3-a-linux-{}", MACHINE.1);
         assert_eq!(tarball, format!("{folder}.tar.gz"));
-        run::text(Command::new("tar").args(["-xzf", &tarball]).current_dir(&scratch.dir)).expect("an archive");
         for program in ["etcd", "etcdctl", "etcdutl", "dolmen"] {
-            let path = scratch.dir.join(&folder).join(program);
+            let name = format!("{folder}/{program}");
+            let extracted = run::text(Command::new("tar").args(["-xzf", &tarball, &name]).current_dir(&scratch.dir));
+            extracted.expect("a program can be extracted alone");
+            let path = scratch.dir.join(name);
             assert!(!path.is_symlink(), "{program}");
             assert_eq!(run::text(Command::new(path).arg(program)), Ok(format!("{program}\n")));
         }
