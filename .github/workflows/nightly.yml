@@ -65,7 +65,9 @@ jobs:
           path: |
             target/xtask/**/*.log
             target/xtask/robustness-reports
+            target/salvage
             target/twin
+            target/vm
             target/libfuzzer/*/*-*
 
   advisories:

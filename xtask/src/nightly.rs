@@ -180,9 +180,9 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "leak", what: "the live heap stays level", needs: SERVER_AND_GO, run: || under_load("leak") },
     Stage {
         name: "age",
-        what: "the tenth year of a cluster costs what its first month does",
-        needs: &[Need::Server, Need::Program("cc", "install a C compiler")],
-        run: || e2e(&["age"]),
+        what: "the tenth year of a cluster costs what its first month does, on a dynamic build of the sources",
+        needs: &[Need::Program("cc", "install a C compiler")],
+        run: || crate::e2e(&["age"]),
     },
     Stage { name: "robustness", what: "etcd's tests/robustness", needs: SERVER_AND_GO, run: || suite("robustness") },
     Stage {

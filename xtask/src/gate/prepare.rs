@@ -5,7 +5,7 @@ use std::process::Command;
 use super::stages::{KUBERNETES_PACKAGE, STAGES};
 use crate::go::{self, GoBinary};
 use crate::run::{self, Result};
-use crate::{builds, plan, previous};
+use crate::{builds, plan, previous, vm};
 
 const GO_PROGRAMS: &[GoBinary] = &[
     GoBinary::Etcd37,
@@ -41,6 +41,7 @@ pub fn run() -> Result {
     builds::programs(&["dolmen", "dolmen-e2e", "dolmen-load"])?;
     go::build(GO_PROGRAMS)?;
     previous::prepare()?;
+    vm::prepare(super::server()?)?;
     crate::e2e(&["prepare", previous::RELEASE, KUBERNETES_PACKAGE])?;
     ["systemd", "kubeadm"].into_iter().try_for_each(fetch_lab)
 }

@@ -82,9 +82,9 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "salvage",
-        what: "100 damaged directories of etcd 3.4 to 3.7 and Dolmen",
+        what: "150 damaged directories of etcd 3.4 to 3.7 and Dolmen",
         needs: &[],
-        run: || e2e(&["salvage", "--directories=100", "--seed", &seed()?.to_string()]),
+        run: || e2e(&["salvage", "--directories=150", "--seed", &seed()?.to_string()]),
     },
     Stage {
         name: "twin",

@@ -65,6 +65,11 @@ pub fn run(arguments: &[String]) -> Result {
     explore_all(&parse(arguments)?)
 }
 
+/// Fetches the machine's kernel, and fills Go's build cache.
+pub fn prepare(server: &Path) -> Result {
+    Explorer::new(server, &Scratch::new("vm")?, false).map(drop)
+}
+
 /// Runs `count` seeds, and the first one twice. From a multiple of four, every four have each kind of fault.
 pub fn stage(server: &Path, first: u64, count: u64) -> Result {
     let (server, seeds) = (Some(server.to_owned()), first..first + count);
