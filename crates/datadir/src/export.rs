@@ -225,11 +225,11 @@ pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recov
         return Err(ExportError::Misplaced(found));
     }
     let (dir, applied) = (&member.layout.wal, member.machine.applied());
+    let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
     if applied == Index::ZERO {
-        dolmen_node::check_log_has_everything(disk, &member.layout)
+        dolmen_node::check_empty_store(disk, &member.layout, &log.snapshots)
             .map_err(|error| ExportError::MissingData(Box::new(error)))?;
     }
-    let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
     let position = LogPosition { index: applied, term: member.machine.applied_term() };
     let mut in_log = log.snapshots.iter().map(walpb::Snapshot::position).chain(log.entries.iter().map(Entry::position));
     let is_older = member.machine.store().log_ref().is_index_from_batch() && !in_log.any(|found| found == position);

@@ -278,17 +278,21 @@ pub fn applied_index(
     Ok(Machine::open(disk.clone(), &layout.store(), config)?.applied())
 }
 
+fn check_log_has_everything(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
+    if !is_initialized(disk, layout)? {
+        return Ok(());
+    }
+    check_empty_store(disk, layout, &Wal::snapshots(disk, layout.log())?)
+}
+
 /// A log that records a snapshot cannot fill an empty store: the log of a restore has none of the restored keys, and that
 /// of a rescue lacks its jump in revision.
 ///
 /// # Errors
-/// `MissingStore`, `EmptyStore`, or the log cannot be read.
-pub fn check_log_has_everything(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
-    if !is_initialized(disk, layout)? {
-        return Ok(());
-    }
+/// `MissingStore` or `EmptyStore`, if the log's `snapshots` have such a record.
+pub fn check_empty_store(disk: &dyn Disk, layout: &Layout, snapshots: &[walpb::Snapshot]) -> Result<(), StartError> {
     let db = layout.snap().join("db");
-    match Wal::snapshots(disk, layout.log())?.last().map(|mark| mark.position().index) {
+    match snapshots.last().map(|mark| mark.position().index) {
         None | Some(Index::ZERO) => Ok(()),
         Some(_) if disk.exists(&db).unwrap_or(false) => Err(StartError::EmptyStore { store: layout.store(), db }),
         Some(index) => Err(StartError::MissingStore { index, member: layout.member.clone(), wal: layout.wal.clone() }),

@@ -200,6 +200,14 @@ fn a_copy_of_a_running_member_does_not_vote_but_can_be_rescued() {
         };
         let found = json(&["utl", "rescue", &dir, "-w", "json"]);
         assert_eq!(found["members"][0]["incomplete"], true, "{found}");
+        // The same if the store was copied before its first sync.
+        let young = dolmen_node::Layout::new(&scratch.path().join("young"), Some(&scratch.path().join("none")));
+        let disk: std::sync::Arc<dyn dolmen_env::Disk> = std::sync::Arc::new(dolmen_env::RealDisk);
+        copy(&data, &scratch.path().join("young"));
+        std::fs::remove_dir_all(young.store()).expect("our copy");
+        drop(dolmen_node::open_machine(&disk, &young, &Default::default()).expect("a new store"));
+        let of_young = json(&["utl", "rescue", &scratch.path().join("young").display().to_string(), "-w", "json"]);
+        assert_eq!(of_young["members"][0]["incomplete"], true, "{of_young}");
         // Only a member that was alone has all that was acknowledged.
         let export = |dir: &str, to: &str| {
             let outcome =
