@@ -33,7 +33,7 @@ pub enum Misplacement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Misplaced {
     pub kind: Misplacement,
-    /// The name of the copy in the data directory, such as `member.etcd`.
+    /// Such as `member.etcd`.
     copy: String,
 }
 
@@ -78,6 +78,11 @@ fn examine(disk: &dyn Disk, layout: &Layout, copy: &Path) -> Option<Misplacement
 }
 
 impl Misplaced {
+    /// The name of the copy of etcd's files in the data directory.
+    pub fn copy_name(&self) -> &str {
+        &self.copy
+    }
+
     /// What is wrong. Paths are relative to the data directory.
     pub fn problem(&self) -> String {
         let copy = &self.copy;
@@ -114,7 +119,7 @@ impl Misplaced {
         }
         format!(
             "Keep both logs, and replace this member with an empty one; without a quorum, run `dolmen rescue`. If it is \
-             the only member, stop it first, and see what `dolmen salvage` recovers from each log. Afterwards, \
+             the only member, stop it first: `dolmen salvage` names the command for each log. Afterwards, \
              remove the empty folder {}/wal, which ends this warning",
             self.copy
         )

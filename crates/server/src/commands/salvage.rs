@@ -13,7 +13,7 @@ use dolmen_backup::command_line::NO_KEY;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note};
-use dolmen_datadir::{Misplaced, Misplacement, misplaced};
+use dolmen_datadir::{Misplacement, misplaced};
 use dolmen_env::RealDisk;
 use dolmen_node::Layout;
 use dolmen_salvage::{Error, Options, Report, Source, Step};
@@ -62,9 +62,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let root_password = root_password(call)?;
     let temp_dir = target.map_or_else(std::env::temp_dir, |target| folder_of(target).to_owned());
     let source = open(call, path, &temp_dir)?;
-    if !call.changed("wal-dir") {
-        refuse_covered_log(&source)?;
-    }
+    refuse_covered_log(&source, wal_dir(call))?;
     if source.folders().any(|folder| is_inside(&temp_dir, folder)) {
         return Err(inside_source(&temp_dir));
     }
@@ -161,10 +159,14 @@ fn root_password(call: &Call) -> Result<Option<String>, Failure> {
     }
 }
 
+fn wal_dir(call: &Call) -> Option<&Path> {
+    call.changed("wal-dir").then(|| Path::new(call.text("wal-dir")))
+}
+
 fn open(call: &Call, path: &Path, temp_dir: &Path) -> Result<Source, Failure> {
-    let wal_dir = Some(PathBuf::from(call.text("wal-dir"))).filter(|_| call.changed("wal-dir"));
+    let wal_dir = wal_dir(call);
     if path.is_dir() {
-        return Source::directory(path, wal_dir.as_deref()).map_err(failure);
+        return Source::directory(path, wal_dir).map_err(failure);
     }
     let bar = Bar::bytes("unpacking", None);
     let opener = Opener {
@@ -191,22 +193,30 @@ fn open(call: &Call, path: &Path, temp_dir: &Path) -> Result<Source, Failure> {
     if let Some(damage) = &damage {
         note(escape::line(format!("warning: {damage}")));
     }
-    Source::file(path, snapshot.file, damage.is_some(), wal_dir.as_deref()).map_err(failure)
+    Source::file(path, snapshot.file, damage.is_some(), wal_dir).map_err(failure)
 }
 
 /// The log that such a member shows is etcd's old one, and no file in it tells of the later writes.
-fn refuse_covered_log(source: &Source) -> Result<(), Failure> {
+fn refuse_covered_log(source: &Source, wal_dir: Option<&Path>) -> Result<(), Failure> {
     let Some(member) = source.member().and_then(|member| member.canonicalize().ok()) else { return Ok(()) };
-    let layout = Layout { wal: member.join("wal"), member };
-    let is_covered = |found: &Misplaced| matches!(found.kind, Misplacement::Covered | Misplacement::RanOnOldLog);
-    let Some(found) = misplaced(&RealDisk, &layout).filter(is_covered) else { return Ok(()) };
-    let wal = layout.wal.display();
-    let own = match found.kind {
-        Misplacement::Covered => "start the member, which prints the command that repairs this".to_owned(),
-        _ => format!("to salvage with the member's own log, unmount {wal}"),
+    let wal = wal_dir.and_then(|dir| dir.canonicalize().ok()).unwrap_or_else(|| member.join("wal"));
+    let layout = Layout { member, wal };
+    let Some(found) = misplaced(&RealDisk, &layout) else { return Ok(()) };
+    let refusal = Failure::new(REFUSED, escape::line(found.problem()));
+    let with_log = |data: &Path| {
+        let salvage = Suggestion::elsewhere("dolmen salvage").arg(&data.to_string_lossy());
+        salvage.flag("wal-dir", &layout.wal.to_string_lossy())
     };
-    Err(Failure::new(REFUSED, escape::line(found.problem()))
-        .hint(escape::line(format!("{own}; to salvage with the log on the mounted disk, give {wal} as --wal-dir"))))
+    match found.kind {
+        Misplacement::Covered => Err(refusal.hint("start the member, which prints the command that repairs this")),
+        // The store no longer belongs to the covered log, which continues only etcd's database.
+        Misplacement::RanOnOldLog if wal_dir.is_none() => Err(refusal.hint(format!(
+            "choose one: `{}` for its present state, or unmount that disk and run `{}` for its state before that start",
+            with_log(&layout.member),
+            with_log(&layout.member.with_file_name(found.copy_name())),
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn write(source: &Source, options: &Options<'_>, target: &Path) -> Result<Report, Failure> {

@@ -207,11 +207,12 @@ fn repair_one(machine: &mut Machine, is_rebooted: bool) -> Result {
     if is_rebooted {
         machine.reboot()?;
         log = machine.refusal()?;
-        let salvaged = machine.shell("./dolmen.bin salvage m0 --plan 2>&1; echo exit code $?")?;
-        if !salvaged.contains("covers this member's log") || !salvaged.contains("exit code 4") {
-            return Err(format!("salvage has taken the old log: {salvaged}"));
+        for source in ["m0", "m0/member/store --wal-dir m0/member/wal"] {
+            let salvaged = machine.shell(&format!("./dolmen.bin salvage {source} --plan 2>&1; echo exit code $?"))?;
+            if !salvaged.contains("covers this member's log") || !salvaged.contains("exit code 4") {
+                return Err(format!("salvage has taken the old log: {salvaged}"));
+            }
         }
-        machine.shell("./dolmen.bin salvage m0 --plan --wal-dir m0/member/wal; test $? != 4")?;
     }
     let command = printed_repair(&log).ok_or_else(|| format!("no command in: {log}"))?;
     if !is_rebooted {
