@@ -63,6 +63,12 @@ fn drills_and_prunings_delete_only_their_own_objects() {
     run(&["backup", "--repo", &repo_text, "verify", "--all"]).ok();
 }
 
+/// Creates a store without data in a data directory, whatever its log has.
+pub fn add_empty_store(data: &Path) {
+    let (disk, without_log): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Layout::new(data, Some(&data.join("none"))));
+    drop(dolmen_node::open_machine(&disk, &without_log, &Default::default()).expect("a new store"));
+}
+
 #[test]
 fn a_restored_log_without_its_database_is_refused_until_that_is_back() {
     let scratch = tempfile::tempdir().expect("a directory");
@@ -96,10 +102,6 @@ fn a_restored_log_without_its_database_is_refused_until_that_is_back() {
     start().spawn().refusal().names("has neither a store nor snap/db");
 
     // A store without data, as an interrupted first start leaves it.
-    let add_empty_store = |data: &Path| {
-        let (disk, without_log): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Layout::new(data, Some(&data.join("none"))));
-        drop(dolmen_node::open_machine(&disk, &without_log, &Default::default()).expect("a new store"));
-    };
     add_empty_store(&data);
     start().spawn().refusal().names("has neither a store nor snap/db");
     fs::rename(&received, &db).expect("it is still there");

@@ -1,6 +1,7 @@
 //! Most members of a cluster are lost for good, and one of the others is told to go on.
 
 use crate::backups::{initial_cluster, json, start_cluster, tool};
+use crate::kept_files::add_empty_store;
 use crate::outputs::{Outcome, golden, masked, run};
 use crate::server::{Port, Server, Start, wait_for};
 
@@ -201,12 +202,11 @@ fn a_copy_of_a_running_member_does_not_vote_but_can_be_rescued() {
         let found = json(&["utl", "rescue", &dir, "-w", "json"]);
         assert_eq!(found["members"][0]["incomplete"], true, "{found}");
         // The same if the store was copied before its first sync.
-        let young = dolmen_node::Layout::new(&scratch.path().join("young"), Some(&scratch.path().join("none")));
-        let disk: std::sync::Arc<dyn dolmen_env::Disk> = std::sync::Arc::new(dolmen_env::RealDisk);
-        copy(&data, &scratch.path().join("young"));
-        std::fs::remove_dir_all(young.store()).expect("our copy");
-        drop(dolmen_node::open_machine(&disk, &young, &Default::default()).expect("a new store"));
-        let of_young = json(&["utl", "rescue", &scratch.path().join("young").display().to_string(), "-w", "json"]);
+        let young = scratch.path().join("young");
+        copy(&data, &young);
+        std::fs::remove_dir_all(young.join("member/store")).expect("our copy");
+        add_empty_store(&young);
+        let of_young = json(&["utl", "rescue", &young.display().to_string(), "-w", "json"]);
         assert_eq!(of_young["members"][0]["incomplete"], true, "{of_young}");
         // Only a member that was alone has all that was acknowledged.
         let export = |dir: &str, to: &str| {
