@@ -300,10 +300,37 @@ impl ActiveFile {
             copy_active(store, self.bytes.slice(FILE_HEADER..kept.end))
         } else if Header::parse(&self.bytes, kept.end).is_some_and(|next| next.stamp.epoch > manifest.epoch) {
             Err(Error::corrupt(&self.path, kept.end as u64, "this frame was written after MANIFEST was replaced"))
+        } else if has_rest() && is_continued(store, self.id, &kept.last_read)? {
+            Err(Error::corrupt(&self.path, kept.end as u64, "this file was sealed, so MANIFEST is out of date"))
         } else {
             Ok((self.id, truncate_in_place(self.path, self.file, &self.bytes, kept.end)?))
         }
     }
+}
+
+/// Whether a file after `id` has frames that only a later MANIFEST can have allowed. `last` is the last frame of that file.
+/// An interrupted seal leaves only a checkpoint, and a copy repeats the numbers. A snapshot restarts them, but not the index.
+fn is_continued(store: &Store, id: u64, last: &Stamp) -> Result<bool, Error> {
+    let names = store.disk.read_dir(&store.dir).map_err(Error::io(&store.dir, "list"))?;
+    for later in names.iter().filter_map(|name| file_id(name)).filter(|later| *later > id) {
+        let path = store.path(later);
+        let file = store.disk.open(&path, OpenMode::Read).map_err(Error::io(&path, "open"))?;
+        let first = header_at(&*file, FILE_HEADER).map_err(Error::io(&path, "read"))?;
+        let Some(first) = first.filter(|first| first.stamp.kind == Kind::Checkpoint) else { continue };
+        let second = header_at(&*file, FILE_HEADER + first.total()).map_err(Error::io(&path, "read"))?;
+        if second.is_some_and(|second| second.stamp.seq > last.seq + 1 && second.stamp.index >= last.index) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn header_at(file: &dyn DiskFile, at: usize) -> io::Result<Option<Header>> {
+    let mut bytes = vec![0; file.len()?.saturating_sub(at as u64).min(HEADER as u64) as usize];
+    if !bytes.is_empty() {
+        file.read_exact_at(&mut bytes, at as u64)?;
+    }
+    Ok(Header::parse(&bytes, 0))
 }
 
 /// The frames of complete batches.
@@ -311,6 +338,8 @@ struct Kept {
     frames: Vec<Frame>,
     /// The header of the last frame.
     stamp: Stamp,
+    /// The same before the parts of an incomplete batch were dropped.
+    last_read: Stamp,
     /// The end of the frames, and the offset from which they may not be durable.
     end: usize,
     uncertain: usize,
@@ -321,7 +350,8 @@ struct Kept {
 
 impl Kept {
     fn new(mut frames: Vec<Frame>, manifest: &Manifest) -> Self {
-        let claimed = frames.last().map_or(0, |frame| frame.stamp.durable_seq).max(manifest.durable_seq);
+        let last_read = frames.last().expect("a file without frames is refused").stamp;
+        let claimed = last_read.durable_seq.max(manifest.durable_seq);
         while frames.last().is_some_and(|frame| frame.stamp.kind == Kind::Part) {
             frames.pop();
         }
@@ -332,7 +362,7 @@ impl Kept {
         // The first frame was durable before the MANIFEST named the file.
         let certain = frames.len().saturating_sub(unclaimed).max(1);
         let uncertain = frames.get(certain).map_or(end, |frame| frame.start);
-        Self { frames, stamp, end, uncertain, begun_before }
+        Self { frames, stamp, last_read, end, uncertain, begun_before }
     }
 }
 
@@ -447,8 +477,8 @@ fn renew_manifest(store: &Store, manifest: &mut Manifest, tip: &Tip) -> Result<b
             Ok(true)
         }
         // The disk is completely full. With the old MANIFEST, the store can at least be read: the truncation after the last
-        // frame is durable, and a new epoch would not add anything else.
-        Err(error) if is_full(&error) && tip.active.id == manifest.active => Ok(false),
+        // frame is durable, and a new epoch would not add anything else. But new frames will rely on its rename.
+        Err(error) if is_full(&error) && tip.active.id == manifest.active => store.sync_dir().map(|()| false),
         Err(error) => Err(error),
     }
 }

@@ -646,3 +646,23 @@ fn a_store_that_ends_within_its_growing_file_keeps_the_records_up_to_there() {
     assert_eq!(recovered.records.map(|meta| meta.unwrap().rev.main).collect::<Vec<_>>(), [2, 2, 3, 3, 4, 4]);
     assert_eq!(log.reader().get(Revision::new(4, 1)).unwrap(), Some(common::key_value(b"b", b"2")));
 }
+
+#[test]
+fn a_start_on_a_full_disk_makes_the_rename_of_its_manifest_durable() {
+    let (disk, manifest, temporary) = (SimDisk::new(1), dir().join("MANIFEST"), dir().join("MANIFEST.tmp"));
+    drop(open(&disk, small()));
+    let older = disk.read(&manifest).unwrap();
+    drop(open(&disk, small()));
+    let newer = disk.read(&manifest).unwrap();
+    // The process was killed between the rename and the sync of the directory.
+    disk.write_atomic(&manifest, &older).unwrap();
+    disk.write_atomic(&temporary, &newer).unwrap();
+    disk.rename(&temporary, &manifest).unwrap();
+    disk.kill();
+
+    disk.set_capacity(Some(disk.used_bytes()));
+    drop(open(&disk, small()));
+    disk.power_loss(PowerLoss::LoseAll);
+    assert_ne!(older, newer);
+    assert_eq!(disk.read(&manifest).unwrap(), newer);
+}

@@ -598,3 +598,23 @@ fn an_older_manifest_does_not_cut_the_active_file() {
         assert!(open(&disk).unwrap().0.reader().get(Revision::new(4, 0)).unwrap().is_some());
     }
 }
+
+#[test]
+fn an_older_manifest_does_not_cut_a_sealed_file_on_a_full_disk() {
+    let (disk, manifest) = (SimDisk::new(1), dir().join("MANIFEST"));
+    let (mut log, _) = open(&disk).unwrap();
+    let older = disk.read(&manifest).unwrap();
+    for main in 2..12 {
+        log.append(batch(main as u64, (0..5).map(|sub| put(main, sub, "key", &[7; 100])).collect()));
+        sync(&mut log, Mono(0));
+    }
+    drop(log);
+    let newer = disk.read(&manifest).unwrap();
+    disk.set_capacity(Some(100_000));
+
+    disk.write_atomic(&manifest, &older).unwrap();
+    let refusal = Log::open(Arc::new(disk.clone()), &dir(), small()).map(drop).unwrap_err();
+    assert!(refusal.to_string().contains("MANIFEST is out of date"), "{refusal}");
+    disk.write_atomic(&manifest, &newer).unwrap();
+    assert_eq!(open(&disk).unwrap().0.reader().view().metas(Revision::new(2, 0), 12).count(), 50);
+}
