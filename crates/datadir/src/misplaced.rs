@@ -4,7 +4,7 @@
 //! `member`, and the new files went to the disk of the data directory. After a reboot, the mount is back at `member/wal`,
 //! where etcd's old log covers the member's own.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dolmen_env::{Attachment, Disk};
 use dolmen_node::Layout;
@@ -52,6 +52,18 @@ pub fn misplaced(disk: &dyn Disk, layout: &Layout) -> Option<Misplaced> {
     copies.iter().rev().find_map(|copy| {
         Some(Misplaced { kind: examine(disk, layout, copy)?, copy: copy.file_name()?.to_str()?.to_owned() })
     })
+}
+
+/// The empty folder at which such an import has left the log's disk, if that disk is mounted neither there nor at
+/// `member/wal`. The member then has two logs, and its files do not show which one the store has followed.
+pub fn former_mount_point(disk: &dyn Disk, layout: &Layout) -> Option<PathBuf> {
+    let is_plain = |dir: &Path| disk.attachment(dir).is_ok_and(|attachment| attachment == Attachment::Plain);
+    if has_separate_log(layout) || !is_plain(&layout.wal) || !disk.exists(&layout.store()).ok()? {
+        return None;
+    }
+    let copies = Program::Etcd.copies_in(disk, parent_of(&layout.member)).ok()?;
+    let mut old_logs = copies.iter().map(|copy| copy.join("wal"));
+    old_logs.find(|dir| is_plain(dir) && disk.read_dir(dir).is_ok_and(|names| names.is_empty()))
 }
 
 fn examine(disk: &dyn Disk, layout: &Layout, copy: &Path) -> Option<Misplacement> {

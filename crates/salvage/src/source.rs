@@ -98,6 +98,11 @@ impl Source {
         self.member.as_deref()
     }
 
+    /// The log's directory, which need not exist.
+    pub fn wal_dir(&self) -> Option<&Path> {
+        self.wal_dir.as_deref()
+    }
+
     /// The folders that are read.
     pub fn folders(&self) -> impl Iterator<Item = &Path> {
         self.member.iter().chain(&self.wal_dir).map(PathBuf::as_path)

@@ -1,5 +1,6 @@
 //! `salvage`: turns what is left of a data directory, a database or a snapshot into a whole snapshot.
 
+mod covered_log;
 mod report;
 
 use std::cell::RefCell;
@@ -13,9 +14,6 @@ use dolmen_backup::command_line::NO_KEY;
 use dolmen_cli::progress::Bar;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, Flag, escape, note};
-use dolmen_datadir::{Misplacement, misplaced};
-use dolmen_env::RealDisk;
-use dolmen_node::Layout;
 use dolmen_salvage::{Error, Options, Report, Source, Step};
 use dolmen_unpack::{Opener, Remains};
 use dolmen_utl::commands::datadir::with_causes;
@@ -62,7 +60,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let root_password = root_password(call)?;
     let temp_dir = target.map_or_else(std::env::temp_dir, |target| folder_of(target).to_owned());
     let source = open(call, path, &temp_dir)?;
-    refuse_covered_log(&source, wal_dir(call))?;
+    covered_log::check(call, &source)?;
     if source.folders().any(|folder| is_inside(&temp_dir, folder)) {
         return Err(inside_source(&temp_dir));
     }
@@ -81,12 +79,13 @@ fn run(call: &Call) -> Result<(), Failure> {
     };
     let options = Options { temp_dir: &temp_dir, root_password: root_password.as_deref(), progress: &progress };
     let salvaged = match target {
-        Some(target) => write(&source, &options, target),
-        None => dolmen_salvage::salvage(&source, &options, &mut io::sink()).map_err(failure),
+        Some(target) => write(call, &source, &options, target),
+        None => dolmen_salvage::salvage(&source, &options, &mut io::sink()).map_err(|error| failure(call, error)),
     };
     drop(bar.take());
-    let report = salvaged
-        .map_err(|other| if is_interrupted.load(Ordering::Relaxed) { failure(Error::Interrupted) } else { other })?;
+    let report = salvaged.map_err(|other| {
+        if is_interrupted.load(Ordering::Relaxed) { failure(call, Error::Interrupted) } else { other }
+    })?;
     if format == Format::Json {
         report::print_json(&report, target);
     } else {
@@ -166,7 +165,7 @@ fn wal_dir(call: &Call) -> Option<&Path> {
 fn open(call: &Call, path: &Path, temp_dir: &Path) -> Result<Source, Failure> {
     let wal_dir = wal_dir(call);
     if path.is_dir() {
-        return Source::directory(path, wal_dir).map_err(failure);
+        return Source::directory(path, wal_dir).map_err(|error| failure(call, error));
     }
     let bar = Bar::bytes("unpacking", None);
     let opener = Opener {
@@ -193,45 +192,29 @@ fn open(call: &Call, path: &Path, temp_dir: &Path) -> Result<Source, Failure> {
     if let Some(damage) = &damage {
         note(escape::line(format!("warning: {damage}")));
     }
-    Source::file(path, snapshot.file, damage.is_some(), wal_dir).map_err(failure)
+    Source::file(path, snapshot.file, damage.is_some(), wal_dir).map_err(|error| failure(call, error))
 }
 
-/// The log that such a member shows is etcd's old one, and no file in it tells of the later writes.
-fn refuse_covered_log(source: &Source, wal_dir: Option<&Path>) -> Result<(), Failure> {
-    let Some(member) = source.member().and_then(|member| member.canonicalize().ok()) else { return Ok(()) };
-    let wal = wal_dir.and_then(|dir| dir.canonicalize().ok()).unwrap_or_else(|| member.join("wal"));
-    let layout = Layout { member, wal };
-    let Some(found) = misplaced(&RealDisk, &layout) else { return Ok(()) };
-    let refusal = Failure::new(REFUSED, escape::line(found.problem()));
-    let with_log = |data: &Path| {
-        let salvage = Suggestion::elsewhere("dolmen salvage").arg(&data.to_string_lossy());
-        salvage.flag("wal-dir", &layout.wal.to_string_lossy())
-    };
-    match found.kind {
-        Misplacement::Covered => Err(refusal.hint("start the member, which prints the command that repairs this")),
-        // The store no longer belongs to the covered log, which continues only etcd's database.
-        Misplacement::RanOnOldLog if wal_dir.is_none() => Err(refusal.hint(format!(
-            "choose one: `{}` for its present state, or unmount that disk and run `{}` for its state before that start",
-            with_log(&layout.member),
-            with_log(&layout.member.with_file_name(found.copy_name())),
-        ))),
-        _ => Ok(()),
-    }
-}
-
-fn write(source: &Source, options: &Options<'_>, target: &Path) -> Result<Report, Failure> {
+fn write(call: &Call, source: &Source, options: &Options<'_>, target: &Path) -> Result<Report, Failure> {
     let not_written = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => exists(target),
         _ => Failure::error(escape::line(format!("cannot write {}: {error}", target.display()))),
     };
     let part = PartFile::create(target).map_err(not_written)?;
     let mut file: File = part.writer().map_err(not_written)?;
-    let report = dolmen_salvage::salvage(source, options, &mut file).map_err(failure)?;
+    let report = dolmen_salvage::salvage(source, options, &mut file).map_err(|error| failure(call, error))?;
     file.flush().and_then(|()| file.sync_all()).and_then(|()| part.publish_new()).map_err(not_written)?;
     Ok(report)
 }
 
-fn failure(error: Error) -> Failure {
+/// This command for other data, with the same output.
+fn suggestion(call: &Call, data: &Path) -> Suggestion {
+    let salvage = Suggestion::elsewhere("dolmen salvage").arg(&data.to_string_lossy());
+    let salvage = salvage.flag("root-password-file", call.text("root-password-file"));
+    if call.boolean("plan") { salvage.switch("plan") } else { salvage.flag("to", call.text("to")) }
+}
+
+fn failure(call: &Call, error: Error) -> Failure {
     let code = if matches!(error, Error::InUse { .. }) { REFUSED } else { 1 };
     let text = match &error {
         // The store's own texts advise a member.
@@ -239,7 +222,7 @@ fn failure(error: Error) -> Failure {
         _ => with_causes(&error),
     };
     let failure = Failure::new(code, escape::line(text));
-    let salvage = |path: &Path| Suggestion::elsewhere("dolmen salvage").arg(&path.to_string_lossy());
+    let salvage = |path: &Path| suggestion(call, path);
     match &error {
         Error::Read { .. } => failure.hint("run this as root, or as the directory's owner"),
         Error::InUse { .. } => failure.hint(

@@ -154,6 +154,12 @@ impl Lab {
         if found == expected { Ok(()) } else { Err(format!("the keys are\n{found}instead of\n{expected}")) }
     }
 
+    /// Checks that a snapshot file has the values of all keys that were written.
+    pub fn check_snapshot(&self, machine: &Terminal, file: &str) -> Result {
+        let has = |value: &String| machine.run(&format!("grep -qaF '{value}' {file}")).map(drop);
+        self.keys.borrow().values().try_for_each(has)
+    }
+
     /// Checks that `unit` runs `program` everywhere, has the keys and takes a write; and again after a reboot.
     pub fn check(&self, unit: &str, program: &str) -> Result {
         let serves = |machine: &Terminal| self.check_keys(machine).and_then(|()| runs(machine, unit, program));

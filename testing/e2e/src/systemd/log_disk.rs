@@ -136,11 +136,35 @@ pub fn stale_after_0_4_0(lab: &Lab) -> Result {
     {
         return Err(format!("both logs are stale, but doctor advises {command}"));
     }
-    machine.run(&format!(
-        "systemctl stop etcd && dolmen rescue {DATA} --apply && rmdir {DATA}/member.etcd/wal && systemctl start etcd"
-    ))?;
+    machine.run("systemctl stop etcd")?;
+    salvage_each_log(lab, &machine)?;
+    machine.run(&format!("dolmen rescue {DATA} --apply && rmdir {DATA}/member.etcd/wal && systemctl start etcd"))?;
     ctl(&machine, "endpoint health")?;
     check_on_disk(lab, "dolmen")?;
     // The covered log is still there.
     machine.run(&format!("systemctl stop etcd && umount {WAL} && ls {WAL}/*.wal")).map(drop)
+}
+
+/// Salvage refuses each wrong pair of data and log, and the two commands that it suggests keep all keys.
+fn salvage_each_log(lab: &Lab, machine: &Terminal) -> Result {
+    let refusal = |source: &str| match machine.attempt(&format!("dolmen salvage {source} --to /tmp/salvaged.db"))? {
+        (4, said) => Ok(said),
+        (code, said) => Err(format!("salvage {source}: exit code {code}: {said}")),
+    };
+    let said = refusal(DATA)?;
+    let [_, present, _, before, _] = said.split('`').collect::<Vec<_>>()[..] else {
+        return Err(format!("expected two commands in: {said}"));
+    };
+    let keeps_keys = |command: &str| {
+        // Nothing shows whether the last entries of a log were committed.
+        machine.run(&format!("{command} || test $? = 3"))?;
+        lab.check_snapshot(machine, "/tmp/salvaged.db")?;
+        machine.run("rm /tmp/salvaged.db")
+    };
+    keeps_keys(present)?;
+    refusal(&format!("{DATA}/member.etcd --wal-dir {WAL}"))?;
+    machine.run(&format!("umount {WAL}"))?;
+    refusal(DATA)?;
+    keeps_keys(before)?;
+    machine.run(&format!("mount {WAL}")).map(drop)
 }

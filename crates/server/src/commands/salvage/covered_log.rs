@@ -1,0 +1,49 @@
+//! Refuses the wrong log of a member that has two: see [`dolmen_datadir::misplaced`].
+//!
+//! Both logs continue etcd's with the same terms, so their content does not show which one belongs to the data.
+
+use std::path::Path;
+
+use dolmen_cli::{Call, Failure, escape};
+use dolmen_datadir::{Misplacement, former_mount_point, misplaced};
+use dolmen_env::RealDisk;
+use dolmen_node::Layout;
+use dolmen_salvage::Source;
+
+use super::{REFUSED, suggestion, wal_dir};
+
+/// Fails if the log of `source` covers another one, or may have been covered. `--wal-dir` settles what the files cannot.
+pub fn check(call: &Call, source: &Source) -> Result<(), Failure> {
+    let Some(wal) = source.wal_dir().and_then(|dir| dir.canonicalize().ok()) else { return Ok(()) };
+    let Some(member) = wal.parent().map(Path::to_owned) else { return Ok(()) };
+    let layout = Layout { member, wal };
+    let is_store = source.member().and_then(|member| member.canonicalize().ok()).as_ref() == Some(&layout.member);
+    let is_log_given = wal_dir(call).is_some();
+    let with_log = |data: &Path| suggestion(call, data).flag("wal-dir", &layout.wal.to_string_lossy());
+    let refusal = |problem: String| Failure::new(REFUSED, escape::line(problem));
+
+    if let Some(empty) = former_mount_point(&RealDisk, &layout).filter(|_| is_store && !is_log_given) {
+        let problem = format!(
+            "{} is empty: if a disk was mounted at member/wal during the migration, this member has two logs",
+            empty.display()
+        );
+        return Err(refusal(problem).hint(format!(
+            "mount that disk at member/wal, and repeat this command; or if the member has last run on the log that is \
+             there now, run `{}`",
+            with_log(&layout.member)
+        )));
+    }
+    let Some(found) = misplaced(&RealDisk, &layout) else { return Ok(()) };
+    match found.kind {
+        Misplacement::Covered => {
+            Err(refusal(found.problem()).hint("start the member, which prints the command that repairs this"))
+        }
+        // The store now belongs to the log on the disk, and the covered log continues only etcd's database.
+        Misplacement::RanOnOldLog if !(is_store && is_log_given) => Err(refusal(found.problem()).hint(format!(
+            "choose one: `{}` for its present state, or unmount that disk and run `{}` for its state before that start",
+            with_log(&layout.member),
+            with_log(&layout.member.with_file_name(found.copy_name())),
+        ))),
+        _ => Ok(()),
+    }
+}
