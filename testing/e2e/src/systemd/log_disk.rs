@@ -79,7 +79,9 @@ fn migrate_with_0_4_0(lab: &Lab) -> Result<Terminal> {
     machine.run("mv /usr/bin/dolmen /usr/bin/dolmen.new")?;
     lab.copy(&earlier_server(RELEASE_0_4_0)?, "/opt/earlier")?;
     machine.run("install /opt/earlier/* /usr/bin/dolmen")?;
-    Unit::Etcd.migrate(&machine)?;
+    let mut with_0_4_0 = lab.on(1);
+    with_0_4_0.substitute("ctl --local", "ctl");
+    Unit::Etcd.migrate(&with_0_4_0)?;
     lab.write()?;
     Ok(machine)
 }
