@@ -253,10 +253,12 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
             tokio::spawn(watch_leader(server.clone(), lost));
             tokio::spawn(watch_watches(server.clone()));
             tokio::spawn(crate::services::quotas::count_regularly(server.clone()));
-            recorder::start(&server);
+            let cluster = recorder::start(&server);
             tokio::spawn(async move {
                 let mut next = 0;
                 while let Some(listener) = new_listeners.recv().await {
+                    // Otherwise the first client's change of members could pass for the state at the start.
+                    cluster.sample();
                     // Each listener starts with a different runtime.
                     next += 1;
                     let to = if listener.mode == Mode::Metrics { vec![to_probes.clone()] } else { senders.clone() };

@@ -7,6 +7,7 @@ use dolmen_machine::{Member, Membership};
 use dolmen_node::Handle;
 use dolmen_proto::etcdserverpb::{AlarmMember, AlarmType};
 use dolmen_types::{MemberId, Term};
+use parking_lot::Mutex;
 
 use crate::state::server::Server;
 use crate::telemetry::recent::EventKind;
@@ -14,19 +15,35 @@ use crate::telemetry::recent::EventKind;
 /// Shorter than the usual election timeout, so that each election is seen.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-pub async fn record(server: Arc<Server>) {
-    let mut before = Cluster::default();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let now = Cluster::of(&server.node);
+/// Compares each state of the cluster with the one before.
+pub struct ClusterRecorder {
+    server: Arc<Server>,
+    last: Mutex<Cluster>,
+}
+
+impl ClusterRecorder {
+    pub(super) fn new(server: Arc<Server>) -> Self {
+        Self { server, last: Mutex::default() }
+    }
+
+    pub(super) async fn run(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            self.sample();
+        }
+    }
+
+    /// Records what has changed. Members are compared only from the first sample after this member has joined.
+    pub fn sample(&self) {
+        let now = Cluster::of(&self.server.node);
+        let before = std::mem::replace(&mut *self.last.lock(), now.clone());
         now.log_members(&before);
         for (kind, text) in now.changes(&before) {
-            if let (Some(log), EventKind::Member | EventKind::Alarm) = (&server.config.audit_log, &kind) {
+            if let (Some(log), EventKind::Member | EventKind::Alarm) = (&self.server.config.audit_log, &kind) {
                 log.write("cluster", [("message".to_owned(), text.as_str().into())].into_iter().collect());
             }
-            server.recent.add_event(kind, &text);
+            self.server.recent.add_event(kind, &text);
         }
-        before = now;
     }
 }
 

@@ -7,6 +7,7 @@ use dolmen_client::{Client, Config, Put};
 use serde_json::{Value, json};
 
 use crate::authors::{ADA, member_with_users};
+use crate::released::sample::Sample;
 use crate::server::{Server, Start, wait_for};
 
 #[test]
@@ -38,6 +39,15 @@ fn changes_logins_and_refusals_are_recorded_without_values_or_passwords() {
         wait_for(&expected.to_string(), || read().lines().filter_map(|it| serde_json::from_str(it).ok()).find(is_it));
     }
     assert!(["classified", "hunter", "/app/read"].iter().all(|text| !read().contains(text)), "{}", read());
+}
+
+#[test]
+fn a_member_that_is_added_right_after_the_start_is_recorded() {
+    let mut member = Sample::empty();
+    member.start("--data-dir=data --audit-log=audit.log");
+    member.text("ctl member add m2 --learner --peer-urls=unix://other:0");
+    let read = || std::fs::read_to_string(member.path("audit.log")).ok();
+    wait_for("the addition", || read().filter(|log| log.contains("was added as a learner")));
 }
 
 /// Makes 60 records of about 50 kB.
