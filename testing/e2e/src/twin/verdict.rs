@@ -70,6 +70,12 @@ pub const EXCEPTIONS: &[Exception] = &[
         reason: "etcd's leader exits at the fault. Dolmen's leads until it is\n  \
         removed, which restarts the leases as in `none/leader/replace-faulty`.",
     },
+    Exception {
+        cells: "very-slow-disk/leader/replace-faulty",
+        measures: &["late expiry"],
+        explains: only_the_event_restarts_leases,
+        reason: "the same, where etcd's leader loses an election at the fault.",
+    },
 ];
 
 fn only_the_event_restarts_leases(dolmen: &Figures) -> bool {
