@@ -149,7 +149,7 @@ pub fn stale_after_0_4_0(lab: &Lab) -> Result {
 
 /// Salvage refuses each wrong pair of data and log, and the two commands that it suggests keep all keys.
 fn salvage_each_log(lab: &Lab, machine: &Terminal) -> Result {
-    let refusal = |source: &str| match machine.attempt(&format!("dolmen salvage {source} --to /tmp/salvaged.db"))? {
+    let refusal = |source: &str| match machine.attempt(&format!("dolmen salvage {source} --to ~/salvaged.db"))? {
         (4, said) => Ok(said),
         (code, said) => Err(format!("salvage {source}: exit code {code}: {said}")),
     };
@@ -160,8 +160,8 @@ fn salvage_each_log(lab: &Lab, machine: &Terminal) -> Result {
     let keeps_keys = |command: &str| {
         // Nothing shows whether the last entries of a log were committed.
         machine.run(&format!("{command} || test $? = 3"))?;
-        lab.check_snapshot(machine, "/tmp/salvaged.db")?;
-        machine.run("rm /tmp/salvaged.db")
+        lab.check_snapshot(machine, "~/salvaged.db")?;
+        machine.run("rm ~/salvaged.db")
     };
     keeps_keys(present)?;
     refusal(&format!("{DATA}/member.etcd --wal-dir {WAL}"))?;
