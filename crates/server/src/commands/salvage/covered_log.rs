@@ -2,6 +2,7 @@
 //!
 //! Both logs continue etcd's with the same terms, so their content does not show which one belongs to the data.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use dolmen_cli::{Call, Failure, escape};
@@ -14,9 +15,7 @@ use super::{REFUSED, suggestion, wal_dir};
 
 /// Fails if the log of `source` covers another one, or may have been covered. `--wal-dir` settles what the files cannot.
 pub fn check(call: &Call, source: &Source) -> Result<(), Failure> {
-    let Some(wal) = source.wal_dir().and_then(|dir| dir.canonicalize().ok()) else { return Ok(()) };
-    let Some(member) = wal.parent().map(Path::to_owned) else { return Ok(()) };
-    let layout = Layout { member, wal };
+    let Some(layout) = owner_of_log(source) else { return Ok(()) };
     let is_store = source.member().and_then(|member| member.canonicalize().ok()).as_ref() == Some(&layout.member);
     let is_log_given = wal_dir(call).is_some();
     let with_log = |data: &Path| suggestion(call, data).flag("wal-dir", &layout.wal.to_string_lossy());
@@ -46,4 +45,14 @@ pub fn check(call: &Call, source: &Source) -> Result<(), Failure> {
         ))),
         _ => Ok(()),
     }
+}
+
+/// The member that has the log of `source` in its folder `wal`. The user may have named a bind mount's other path.
+fn owner_of_log(source: &Source) -> Option<Layout> {
+    let identity = |dir: &Path| dir.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let named = source.wal_dir()?.canonicalize().ok()?;
+    let data = source.member().and_then(|member| member.canonicalize().ok());
+    let beside = data.map(|data| data.with_file_name("member").join("wal"));
+    let wal = beside.filter(|beside| identity(beside) == identity(&named)).unwrap_or(named);
+    Some(Layout { member: wal.parent()?.to_owned(), wal })
 }
