@@ -308,7 +308,7 @@ impl ActiveFile {
     }
 }
 
-/// Whether a file after `id` has frames that only a later MANIFEST can have allowed. `last` is the last frame of that file.
+/// Whether a file after `id` has frames that only a later MANIFEST can have allowed. `last` is the last frame of `id`.
 /// An interrupted seal leaves only a checkpoint, and a copy repeats the numbers. A snapshot restarts them, but not the index.
 fn is_continued(store: &Store, id: u64, last: &Stamp) -> Result<bool, Error> {
     let names = store.disk.read_dir(&store.dir).map_err(Error::io(&store.dir, "list"))?;
