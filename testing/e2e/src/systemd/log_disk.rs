@@ -147,7 +147,7 @@ pub fn stale_after_0_4_0(lab: &Lab) -> Result {
     machine.run(&format!("systemctl stop etcd && umount {WAL} && ls {WAL}/*.wal")).map(drop)
 }
 
-/// Salvage refuses to choose a log, and etcd's database with the log on the disk. Both commands that it suggests keep all keys.
+/// Salvage refuses to choose a log, or to pair etcd's database with the disk's. Both suggested commands keep all keys.
 fn salvage_each_log(lab: &Lab, machine: &Terminal) -> Result {
     let refusal = |source: &str| match machine.attempt(&format!("dolmen salvage {source} --to ~/salvaged.db"))? {
         (4, said) => Ok(said),
