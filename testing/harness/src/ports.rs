@@ -1,9 +1,12 @@
 //! Ports for servers that have yet to start.
 
 use std::collections::VecDeque;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
+use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
+
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
 use crate::run::Result;
 
@@ -30,7 +33,7 @@ impl Allocator {
 
     fn next_port(&mut self) -> Option<u16> {
         for _ in 0..=BLOCKS {
-            if let Some(port) = self.unused.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()) {
+            if let Some(port) = self.unused.find(|port| probe(*port).is_ok()) {
                 return Some(port);
             }
             self.blocks_tried += 1;
@@ -43,6 +46,15 @@ impl Allocator {
         }
         None
     }
+}
+
+/// Fails if something listens on the port. The socket must not listen itself: a child that another thread is starting
+/// keeps a copy of it until its `exec`, and that would keep the server off the port.
+fn probe(port: u16) -> rustix::io::Result<OwnedFd> {
+    let socket = net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+    Ok(socket)
 }
 
 /// Finds ports that are free at the moment, and that no other caller gets, in this process or another.
@@ -63,7 +75,17 @@ pub fn free<const N: usize>() -> [SocketAddr; N] {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[test]
+    fn a_probe_finds_a_server_and_does_not_block_one() {
+        let [address] = free();
+        let _inherited = probe(address.port()).expect("a free port");
+        let _server = TcpListener::bind(address).expect("the probe leaves the port free");
+        assert_eq!(probe(address.port()).err(), Some(rustix::io::Errno::ADDRINUSE));
+    }
 
     #[test]
     fn allocators_that_start_at_the_same_block_share_no_port() {
