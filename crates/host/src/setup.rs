@@ -35,8 +35,8 @@ pub struct Local {
     /// Lines of the member's files that do not have the effect that they seem to have.
     pub mistakes: Vec<Mistake>,
     pub supervisor: Supervisor,
-    /// The member was not set up by a known installer and does not use the default port, so only doctor may select it
-    /// automatically.
+    /// The member was not set up by a known installer and does not use the default port, or another process has that
+    /// port. So only doctor may select it automatically.
     pub is_incidental: bool,
     /// The Kubernetes API server on this machine.
     pub api_server: Option<ApiServer>,

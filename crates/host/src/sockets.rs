@@ -47,9 +47,9 @@ pub fn ports(setup: &Local, processes: &[Process], deadline: Instant) -> Vec<Por
     ports
 }
 
-/// Whether any process listens there. Makes no connection.
-pub fn is_listened_on(address: SocketAddr) -> bool {
-    listeners().iter().any(|listener| overlap(listener.address, address))
+/// The address of the socket that listens there, which may be a wildcard. Makes no connection.
+pub fn listener_at(address: SocketAddr) -> Option<SocketAddr> {
+    listeners().iter().map(|listener| listener.address).find(|listener| overlap(*listener, address))
 }
 
 /// Whether two listeners would conflict.

@@ -2,16 +2,18 @@
 //!
 //! A member's settings decide where credentials go. So no other user's process counts, and no container's.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::connection::cluster_of;
 use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
 use crate::processes::{Process, member_arguments};
-use crate::sockets::is_listened_on;
+use crate::setup::socket_address;
+use crate::sockets::{listener_at, overlap};
 use crate::{Cluster, Local, Supervisor, UnitState};
 
 const DEFAULT_PORT: u16 = 2379;
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), DEFAULT_PORT);
 
 /// How likely a member is the one that the user means, the likeliest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,20 +39,22 @@ impl Host {
             let units: Vec<String> =
                 found.iter().filter_map(|(_, it)| Some(it.member.as_ref()?.unit()?.name.clone())).collect();
             found.extend(Process::all().iter().filter_map(|process| self.of_process(process, &units)));
-            // Commands have always fallen back to the default port, which may be a tunnel or a container. If something
-            // listens there, only a member that serves this port may be chosen.
-            let default = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT));
-            if is_listened_on(default) {
-                found.retain(|(_, it)| it.member.as_ref().is_some_and(|member| member.serves(&default.to_string())));
-            }
         }
-        let order =
-            |(rank, it): &(Rank, Cluster)| (!it.connection.endpoints.ends_with(&format!(":{DEFAULT_PORT}")), *rank);
+        // Commands have always fallen back to the default port, which may be a tunnel or a container. If something
+        // listens there, only a member that serves this port may be chosen. Doctor also needs one that it keeps down.
+        let listener = self.root.is_empty().then(|| listener_at(DEFAULT_ADDRESS)).flatten();
+        if let Some(listener) = listener {
+            found.retain(|(rank, it)| serves_default(it) || *rank == Rank::Wanted && conflicts_with(it, listener));
+        }
+        let order = |(rank, it): &(Rank, Cluster)| {
+            let has_other_port = !it.connection.endpoints.ends_with(&format!(":{DEFAULT_PORT}"));
+            (has_other_port || listener.is_some() && !serves_default(it), *rank)
+        };
         let best = found.iter().map(order).min();
         found.retain(|candidate| Some(order(candidate)) == best);
         found.dedup_by(|one, other| one.1.connection == other.1.connection);
         for member in found.iter_mut().filter_map(|(_, cluster)| cluster.member.as_mut()) {
-            member.is_incidental = best.is_some_and(|(has_other_port, _)| has_other_port);
+            member.is_incidental = best.is_some_and(|(is_incidental, _)| is_incidental);
         }
         found.into_iter().map(|(_, cluster)| cluster).collect()
     }
@@ -107,4 +111,14 @@ impl Host {
         // The path of a socket is relative to its process.
         cluster.connection.endpoints.starts_with("http").then_some((rank, cluster))
     }
+}
+
+fn serves_default(cluster: &Cluster) -> bool {
+    cluster.member.as_ref().is_some_and(|member| member.serves(&DEFAULT_ADDRESS.to_string()))
+}
+
+/// Whether the member cannot listen for clients while that socket exists.
+fn conflicts_with(cluster: &Cluster, listener: SocketAddr) -> bool {
+    let urls = cluster.member.iter().flat_map(|member| member.urls("listen-client-urls"));
+    urls.filter_map(socket_address).any(|address| overlap(listener, address))
 }
