@@ -37,6 +37,8 @@ pub(crate) struct Log {
     pub commit: u64,
     /// Whether its last bytes are no whole record.
     pub has_torn_end: bool,
+    /// Whether it ends before the position in the slots.
+    pub is_cut_short: bool,
     /// The highest index that was written whole and cannot be read; 0 if there is no sign of one.
     pub lost_end: u64,
     /// Whether any entry shows that the cluster has had users.
@@ -93,7 +95,8 @@ impl Log {
         }
         if let Some(synced) = synced {
             log.is_foreign |= log.owner.is_some_and(|owner| owner != synced.owner);
-            if end < Some((synced.seq, synced.offset)) {
+            log.is_cut_short = end < Some((synced.seq, synced.offset));
+            if log.is_cut_short {
                 log.lost_end = log.lost_end.max(synced.index.get().min(MAX_INDEX));
             }
         }

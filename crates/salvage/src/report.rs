@@ -137,6 +137,8 @@ pub enum Loss {
     Log,
     /// The log is that of another member, or of another history.
     ForeignLog,
+    /// The log lacks the position that the member has recorded for it: it is cut short, an older copy, or another one.
+    IncompleteLog,
     /// These entries are needed, and cannot be read.
     Entries(RangeInclusive<u64>),
     /// This many writes at the end of the log may or may not have been committed.
@@ -159,6 +161,7 @@ impl Loss {
             Self::Users => "users",
             Self::Log => "log",
             Self::ForeignLog => "foreign-log",
+            Self::IncompleteLog => "incomplete-log",
             Self::Entries(_) => "log-entries",
             Self::Uncommitted(_) => "uncommitted-writes",
         }
@@ -190,6 +193,9 @@ impl fmt::Display for Loss {
             Self::Users => f.write_str("users and roles are doubtful, and were left out"),
             Self::Log => f.write_str("there is no log, so the last writes may be missing"),
             Self::ForeignLog => f.write_str("the log does not belong to this data, and was not replayed"),
+            Self::IncompleteLog => f.write_str(
+                "the log is cut short, or is not the one that this member has written, so the last writes may be missing",
+            ),
             Self::Entries(range) if range.start() == range.end() => write!(f, "log entry {} is lost", range.start()),
             Self::Entries(range) => write!(f, "log entries {} to {} are lost", range.start(), range.end()),
             Self::Uncommitted(1) => {

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use dolmen_env::RealDisk;
-use dolmen_wal::Location;
+use dolmen_wal::{Location, Wal};
 
 use crate::etcd::{self, Database};
 use crate::log::Log;
@@ -103,16 +103,31 @@ impl Source {
         self.wal_dir.as_deref()
     }
 
+    /// Whether the user has named the log's directory.
+    pub fn is_log_given(&self) -> bool {
+        self.is_log_given
+    }
+
     /// The folders that are read.
     pub fn folders(&self) -> impl Iterator<Item = &Path> {
         self.member.iter().chain(&self.wal_dir).map(PathBuf::as_path)
     }
 
+    /// The log with its slots, which only Dolmen writes.
+    fn log_location(&self) -> Option<Location> {
+        let member = self.member.as_ref().filter(|_| matches!(self.data, Data::Dolmen(_)))?;
+        Some(Location::new(self.wal_dir.as_ref()?, member))
+    }
+
+    /// Whether the slots show that this is another log. With a damaged last segment, they show nothing.
+    fn is_log_replaced(&self) -> bool {
+        self.log_location().is_some_and(|at| matches!(Wal::is_incomplete(&RealDisk, at), Ok(true)))
+    }
+
     pub(crate) fn read(&self, progress: Progress<'_>) -> Result<Evidence, Error> {
         let read_log = || match &self.wal_dir {
             Some(dir) => {
-                let slots = self.member.as_ref().filter(|_| matches!(self.data, Data::Dolmen(_)));
-                let synced = slots.and_then(|member| dolmen_wal::synced(&RealDisk, &Location::new(dir, member)));
+                let synced = self.log_location().and_then(|at| dolmen_wal::synced(&RealDisk, &at));
                 Log::read(dir, &names_in(dir)?, synced, progress)
             }
             None => Ok(Log::default()),
@@ -137,6 +152,9 @@ impl Source {
             evidence.log = Log::default();
         } else if self.wal_dir.is_some() && !evidence.log.exists {
             evidence.losses.push(Loss::Log);
+        } else if log.is_cut_short || self.is_log_replaced() {
+            // The slots lag behind the log, so even a state that reaches their index may lack acknowledged writes.
+            evidence.losses.push(Loss::IncompleteLog);
         }
         evidence.damaged_files.extend(evidence.log.damaged_files.iter().cloned());
         if evidence.records.all.is_empty() && evidence.states[0].tables.is_empty() && evidence.log.entries.is_empty() {

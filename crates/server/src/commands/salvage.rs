@@ -234,8 +234,10 @@ fn failure(call: &Call, error: Error) -> Failure {
         }
         Error::NoLog { .. } => failure.hint("give --wal-dir the directory with the *.wal files, or leave it out"),
         Error::ForeignLog { .. } => failure.hint("give the --wal-dir that this member ran with"),
-        Error::TwoLogs { data, .. } => failure
-            .hint(format!("leave out --wal-dir; or to use the other log, name the data alone: `{}`", salvage(data))),
+        Error::TwoLogs { data, .. } => failure.hint(format!(
+            "leave out --wal-dir; or to use the other log, name the data alone: `{}`",
+            salvage(data).flag("wal-dir", call.text("wal-dir"))
+        )),
         Error::Interrupted => Failure::interrupted("interrupted; nothing was written"),
         Error::NothingLeft => failure.hint("try another member's directory, or an older copy"),
         Error::Newer(_) => failure.hint("salvage it with that release"),

@@ -3,6 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -105,6 +106,38 @@ fn a_damaged_store_is_made_up_for_by_the_log_or_else_reported() {
     );
     run(&["salvage", &member.at("data"), "--to", &member.at("salvaged.db")]).exits(3).names("--wal-dir");
     assert_eq!(count(&member.restore("salvaged.db"), ""), report["keys"]);
+}
+
+#[test]
+fn an_older_or_replaced_log_is_not_exact() {
+    let member = Member::new(|_| {});
+    let copy = |from: &str, to: &str| {
+        fs::remove_dir_all(member.at(to)).ok();
+        assert!(Command::new("cp").args(["-a", &member.at(from), &member.at(to)]).status().unwrap().success());
+    };
+    // Both copies continue the log in the same term, and the other one with more bytes.
+    copy("data", "older");
+    copy("data", "longer");
+    for (data, value) in [("data", "own".to_owned()), ("longer", "other".repeat(1000))] {
+        let mut server = member.start(data);
+        server.run(&format!("del /missing-{value}")).ok();
+        server.stop();
+    }
+    member.report("data", 0);
+
+    let (data, other_log) = (member.at("data"), member.at("longer/member/wal"));
+    let hinted = format!("{data}/member/store --plan --wal-dir={other_log}");
+    run(&["salvage", &data, "--wal-dir", &other_log, "--plan"]).exits(1).names(&hinted);
+
+    for other in ["older", "longer"] {
+        copy(&format!("{other}/member/wal"), "data/member/wal");
+        assert_eq!(Start::on(Path::new(&data)).spawn().ends().0, 65, "{other}");
+        let report = member.report("data", 3);
+        assert!(report["lost"][0]["kind"] == "incomplete-log" && report["keys"] == KEYS, "{other}: {report}");
+    }
+    copy("older/member/wal", "data/member/wal");
+    damage(member.file("wal", "wal"), "value03");
+    member.report("data", 3);
 }
 
 #[test]

@@ -163,6 +163,10 @@ fn salvage_each_log(lab: &Lab, machine: &Terminal) -> Result {
         lab.check_snapshot(machine, "~/salvaged.db")?;
         machine.run("rm ~/salvaged.db")
     };
+    let (_, warned) = machine.attempt(&format!("{present} --plan"))?;
+    if !warned.contains("only the covered log has") {
+        return Err(format!("{present}: no warning of the covered log: {warned}"));
+    }
     keeps_keys(present)?;
     for log in [WAL, DISK] {
         refusal(&format!("{DATA}/member.etcd --wal-dir {log}"))?;

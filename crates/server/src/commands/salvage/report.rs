@@ -99,6 +99,11 @@ fn verdict(call: &Call, report: &Report) -> Vec<String> {
     if report.losses.contains(&Loss::Log) {
         lines.push("  if the member ran with --wal-dir, salvage again with that flag".to_owned());
     }
+    if report.losses.contains(&Loss::IncompleteLog) {
+        lines.push(
+            "  check that the right disk is mounted for the log, and that no mount covers another log".to_owned(),
+        );
+    }
     let mut by_reason: BTreeMap<Reason, Vec<&Doubt>> = BTreeMap::new();
     report.doubtful.iter().for_each(|doubt| by_reason.entry(doubt.reason).or_default().push(doubt));
     for (reason, doubts) in &by_reason {
