@@ -194,7 +194,7 @@ impl fmt::Display for Loss {
             Self::Log => f.write_str("there is no log, so the last writes may be missing"),
             Self::ForeignLog => f.write_str("the log does not belong to this data, and was not replayed"),
             Self::IncompleteLog => f.write_str(
-                "the log is cut short, or is not the one that this member has written, so the last writes may be missing",
+                "the log is cut short, or is not the one that this member wrote: the last writes may be missing or wrong",
             ),
             Self::Entries(range) if range.start() == range.end() => write!(f, "log entry {} is lost", range.start()),
             Self::Entries(range) => write!(f, "log entries {} to {} are lost", range.start(), range.end()),
