@@ -27,12 +27,15 @@ pub fn faults(suite: &Suite) -> Result {
     suite.fault_with_command("etcd's alarm stays raised", &ctl, "fail data.alarms", "NOSPACE");
     suite.check("the suggested commands let etcd accept writes", suite.put(address, "one", 3));
     suite.fill_quota(address, |number| (number % 3).to_string())?;
-    let full = "fail space.compaction";
-    let compaction = suite.finds("etcd is full again", &ctl, full).command(full).ok_or("cannot compact")?;
-    suite.bash(&format!("{compaction} --physical"))?;
-    ["0", "1", "2"].iter().try_for_each(|key| ctl.run(&["del", key]).map(drop))?;
-    // etcd counts pages as free two commits after it has freed them, and quick deletions share a commit. A hash forces one.
-    (0..2).try_for_each(|_| suite.call(address, "maintenance/hash", &serde_json::json!({})))?;
+    suite.finds("etcd is full again", &ctl, "fail space.compaction");
+    // The suggested compaction keeps a tenth of all revisions. With a long past, those can fill half of this file.
+    let status = suite.world.call(address, "maintenance/status", &serde_json::json!({}))?;
+    ctl.run(&["compaction", "--physical", text(&status["header"], "revision")])?;
+    // etcd counts pages as free two commits after it has freed them. A hash forces a commit, if anything has changed.
+    for key in ["0", "1", "2"] {
+        ctl.run(&["del", key])?;
+        suite.call(address, "maintenance/hash", &serde_json::json!({}))?;
+    }
     suite.fault_with_command("etcd is fragmented", &ctl, "fail space.fragmentation", "fragmented");
     drop(member);
 
