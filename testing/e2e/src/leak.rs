@@ -1,7 +1,8 @@
 //! `cargo xtask leak`: the live heap of three members stays level over millions of requests, without a restart.
 //!
 //! Resident memory also has what the allocator keeps for later, so this reads the heap profile. That is sampled, and a
-//! reading varies by some MiB; the median of several counts. Each round ends with the same data in the store.
+//! reading varies by some MiB. The lowest of several counts, because a leak raises all of them. Each round ends with the
+//! same data in the store.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -101,7 +102,7 @@ impl Test {
             }
         }
         println!("MiB of live heap, by member: {readings:.1?}");
-        Ok(readings.map(median))
+        Ok(readings.map(lowest))
     }
 
     /// The work that follows a compaction holds tens of MiB for some seconds.
@@ -151,9 +152,8 @@ fn total_mib(profile: &str) -> Option<f64> {
     Some(bytes / 1024.0 / 1024.0)
 }
 
-fn median(mut readings: Vec<f64>) -> f64 {
-    readings.sort_by(f64::total_cmp);
-    readings[readings.len() / 2]
+fn lowest(readings: Vec<f64>) -> f64 {
+    readings.into_iter().fold(f64::INFINITY, f64::min)
 }
 
 /// The members whose heap has grown too much.
@@ -172,8 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn one_growing_member_fails_but_a_peak_does_not() {
-        let readings = [vec![9.0, 90.0, 11.0], vec![16.0, 17.0, 18.0], vec![2.0; 3]];
-        assert_eq!(grown([10.0; MEMBERS], readings.map(median)), [1]);
+    fn one_growing_member_fails_but_peaks_do_not() {
+        let readings = [vec![19.0, 90.0, 11.0], vec![17.0, 17.0, 18.0], vec![2.0; 3]];
+        assert_eq!(grown([10.0; MEMBERS], readings.map(lowest)), [1]);
     }
 }
