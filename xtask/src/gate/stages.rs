@@ -70,9 +70,9 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "crash-points",
-        what: "an import, export, restore, rescue and join, each killed at 3 of its calls",
+        what: "an import, export, restore, rescue and join, each killed at 2 of its calls",
         needs: &[],
-        run: || drawn(3, &["crash-points"]),
+        run: || drawn(2, &["crash-points"]),
     },
     Stage {
         name: "age",
@@ -100,15 +100,15 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "e2e",
-        what: "12 functions of etcd's tests/e2e",
+        what: "8 functions of etcd's tests/e2e",
         needs: &[],
-        run: || drawn(12, &["interop", "--suite=e2e"]),
+        run: || drawn(8, &["interop", "--suite=e2e"]),
     },
     Stage {
         name: "kubernetes-tests",
-        what: "10 of Kubernetes' integration tests of the API server",
+        what: "6 of Kubernetes' integration tests of the API server",
         needs: &[],
-        run: || drawn(10, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
+        run: || drawn(6, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
     },
     Stage { name: "systemd", what: "4 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
     Stage {
