@@ -39,8 +39,8 @@ pub struct LastBatch {
     pub tables: Tables,
     pub position: LogPosition,
     pub compact: Option<i64>,
-    /// The main revision after the batch. Records above it belong to later batches.
-    pub revision: i64,
+    /// The main revision after the batch, if the files show it. Records above it belong to later batches.
+    pub revision: Option<i64>,
     /// Whether a later batch was durable, and is lost.
     pub is_superseded: bool,
 }
@@ -54,8 +54,6 @@ pub struct Remains {
     pub compact: Option<i64>,
     /// Revisions of which records may be missing, or may be dead without a later record that says so.
     pub gaps: Vec<RangeInclusive<Revision>>,
-    /// Whether records that a compaction has superseded may be missing.
-    pub is_reclaimed: bool,
     /// The names of the files that are damaged or missing.
     pub damaged_files: Vec<String>,
 }
@@ -102,15 +100,10 @@ struct Frames {
 
 impl Scan<'_> {
     fn listed_files(&mut self, manifest: &Manifest) -> Result<(), Error> {
-        let mut next = Revision::default();
         for entry in &manifest.segments {
             let bytes = self.read(entry.id)?;
             self.sealed(&bytes, entry);
             self.last = entry.last;
-            // Only a reclaim or an installation leaves revisions out.
-            let has_all = entry.first.main <= next.main.max(1) + 1 && entry.dead.is_empty();
-            self.remains.is_reclaimed |= !has_all || Header::parse(&bytes, FILE_HEADER).is_none();
-            next = entry.last;
         }
         let bytes = self.read(manifest.active)?;
         if !self.active(manifest.active, &bytes, manifest.durable_seq) {
@@ -119,17 +112,16 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Without a MANIFEST, nothing says which files there were, and which records are dead.
+    /// Without a MANIFEST, nothing says which files there were, and which of their records count. So all revisions before
+    /// those of the active file are a gap.
     fn all_files(&mut self, names: &[String]) -> Result<(), Error> {
         self.remains.damaged_files.push(MANIFEST.to_owned());
-        self.remains.is_reclaimed = true;
         let ids: Vec<u64> = names.iter().filter_map(|name| file_id(name)).collect();
-        let mut ranges = Vec::new();
         let mut unsealed = Vec::new();
         for &id in &ids {
             let bytes = self.read(id)?;
             match self.by_footer(id, &bytes, usize::MAX, None) {
-                Some(range) => ranges.push(range),
+                Some(last) => self.last = self.last.max(last),
                 None => unsealed.push(id),
             }
         }
@@ -139,38 +131,31 @@ impl Scan<'_> {
             let frames = whole_frames(&self.read(id)?);
             active = active.max(frames.map(|frames| (frames.stamp.seq, id)));
         }
-        ranges.sort_by_key(|range| *range.start());
-        for range in ranges {
-            self.continue_at(*range.start());
-            self.last = self.last.max(*range.end());
-        }
+        let mut gap_end = self.last;
         let mut has_tables = false;
         if let Some((_, id)) = active {
             let bytes = self.read(id)?;
-            if let Some(first) = whole_frames(&bytes).and_then(|frames| frames.slots.first().map(Slot::rev)) {
-                self.continue_at(first);
-            }
+            let first = whole_frames(&bytes).and_then(|frames| frames.slots.first().map(Slot::rev));
+            gap_end = first.map_or(gap_end, |first| gap_end.max(before(first)));
             has_tables = self.active(id, &bytes, 0);
+            // A checkpoint has no revision, so only a record shows where the file begins.
+            if let Some(batch) = self.remains.last_batch.as_mut().filter(|_| first.is_none()) {
+                batch.revision = None;
+            }
         }
         for id in unsealed.into_iter().filter(|id| active.is_none_or(|(_, active)| active != *id)) {
             let bytes = self.read(id)?;
             let found = search_records(&bytes, FILE_HEADER, Revision::default()..=Revision::end_of(i64::MAX));
             self.remains.damaged_files.push(file_name(id));
-            self.remains.gaps.extend(found.last().map(|last| Revision::default()..=last.rev()));
+            gap_end = found.last().map_or(gap_end, |last| gap_end.max(last.rev()));
             found.iter().for_each(|slot| self.plain_record(&bytes, slot));
         }
         if !has_tables {
             self.older_tables(ids.into_iter().rev())?;
         }
-        self.remains.gaps.extend(self.remains.compact.map(|compact| Revision::default()..=Revision::end_of(compact)));
+        // The first write makes revision 2.
+        self.remains.gaps.extend((gap_end.main > 1).then_some(Revision::default()..=gap_end));
         Ok(())
-    }
-
-    /// Notes a gap unless `first` is the revision after the last one so far.
-    fn continue_at(&mut self, first: Revision) {
-        if first.main > self.last.main.max(1).saturating_add(1) {
-            self.remains.gaps.push(self.last..=first);
-        }
     }
 
     fn read(&mut self, id: u64) -> Result<Bytes, Error> {
@@ -202,14 +187,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Passes on the first `count` records that the footer lists, and returns their range. `None` if it is damaged.
-    fn by_footer(
-        &mut self,
-        id: u64,
-        bytes: &Bytes,
-        count: usize,
-        dead: Option<&Bits>,
-    ) -> Option<RangeInclusive<Revision>> {
+    /// Passes on the first `count` records that the footer lists, and returns its last revision. `None` if it is damaged.
+    fn by_footer(&mut self, id: u64, bytes: &Bytes, count: usize, dead: Option<&Bits>) -> Option<Revision> {
         let parts = read_footer(Path::new(""), bytes, id).ok()?;
         let dictionary = bytes.get(FILE_HEADER..parts.slots.get(0)?.offset as usize).unwrap_or_default();
         let mut entries = FooterEntries::new(bytes.slice(parts.footer.clone()), parts.version, count);
@@ -227,7 +206,7 @@ impl Scan<'_> {
         if is_damaged {
             self.remains.damaged_files.push(file_name(id));
         }
-        Some(parts.slots.first()..=parts.slots.last())
+        Some(parts.slots.last())
     }
 
     /// Reads the file that was growing. Returns false if its checkpoint is lost.
@@ -249,7 +228,8 @@ impl Scan<'_> {
         let after = Revision::new(self.last.main, self.last.sub + 1);
         let later = search_records(bytes, end, after..=Revision::end_of(i64::MAX));
         later.iter().for_each(|slot| self.plain_record(bytes, slot));
-        let whole = self.remains.last_batch.as_ref().map(|batch| Revision::new(batch.revision.saturating_add(1), 0));
+        let whole = self.remains.last_batch.as_ref().and_then(|batch| batch.revision);
+        let whole = whole.map(|revision| Revision::new(revision.saturating_add(1), 0));
         self.remains.gaps.extend(later.last().map(|last| whole.unwrap_or(after)..=last.rev()));
         has_tables
     }
@@ -269,7 +249,7 @@ impl Scan<'_> {
         let Stamp { kind, index, term, compact, begun, .. } = frames.stamp;
         // The records of a batch that began in earlier files do not count before its last frame.
         let last_main = if kind == Kind::Checkpoint && begun != 0 { begun.saturating_sub(1) } else { last_main };
-        let revision = last_main.max(compact.unwrap_or(0)).max(1);
+        let revision = Some(last_main.max(compact.unwrap_or(0)).max(1));
         let position = LogPosition { index, term };
         self.remains.compact = self.remains.compact.max(compact);
         self.remains.last_batch = Some(LastBatch { tables: frames.tables, position, compact, revision, is_superseded });
@@ -282,6 +262,14 @@ impl Scan<'_> {
             let payload = FoundPayload::At(u64::from(slot.offset) + head.head as u64);
             self.visitor.record(FoundRecord { meta: head.meta(&record), payload });
         }
+    }
+}
+
+/// The highest revision below this one.
+fn before(revision: Revision) -> Revision {
+    match revision.sub {
+        0 => Revision::end_of(revision.main.saturating_sub(1)),
+        sub => Revision::new(revision.main, sub.saturating_sub(1)),
     }
 }
 

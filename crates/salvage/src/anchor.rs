@@ -110,35 +110,43 @@ fn first_put<'a>(
     Ok(None)
 }
 
-/// Matches as many of the last values with entries as possible, in order. One value alone may have been written many
-/// times, and its own entry may be lost.
+/// Counts forward from the last value that was written only once: a repeated one does not show which entry has made it.
 fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<Anchor>, Error> {
     let samples = samples(records, earlier)?;
-    // For each sample, the longest chain of matches that ends with it, and the first entry that ends such a chain.
-    let mut chains: Vec<(usize, u64)> = vec![(0, 0); samples.len()];
+    // For each sample, the first two entries that may have put it.
+    let mut matches: Vec<Vec<u64>> = vec![Vec::new(); samples.len()];
     for logged in log.entries.iter().filter(|logged| logged.kind == Kind::Keys) {
         let request = log.request(logged)?;
-        // Backwards, so that one entry does not match twice in a chain.
-        for at in (0..samples.len()).rev().filter(|at| request.may_put(&samples[*at])) {
-            let length = 1 + chains[..at].iter().map(|(length, _)| *length).max().unwrap_or(0);
-            if length > chains[at].0 {
-                chains[at] = (length, logged.index);
-            }
+        for (sample, indexes) in samples.iter().zip(&mut matches) {
+            indexes.extend((indexes.len() < 2 && request.may_put(sample)).then_some(logged.index));
         }
     }
-    let best = chains.iter().enumerate().max_by_key(|(_, (length, _))| *length).filter(|(_, (length, _))| *length > 0);
-    let Some((at, &(length, index))) = best else { return Ok(None) };
+    let is_unique = |at: &usize| {
+        let is_same = |other: &&KeyValue| other.key == samples[*at].key && other.value == samples[*at].value;
+        matches[*at].len() == 1 && samples.iter().filter(is_same).count() == 1
+    };
+    let Some(unique) = (0..samples.len()).rfind(is_unique) else { return Ok(None) };
+    let mut index = matches[unique][0];
+    let has_earlier_match = matches[..unique].iter().flatten().any(|earlier| *earlier < index);
+    let later = log.after(index);
+    let run = later.iter().zip(index + 1..).take_while(|(logged, expected)| logged.index == *expected).count();
+    let mut entries = later[..run].iter();
+    let mut found = unique + 1;
+    while let Some(sample) = samples.get(found)
+        && let Some(next) = first_put(log, &mut entries, sample)?
+    {
+        (found, index) = (found + 1, next);
+    }
     // One match among many values may be chance.
-    if length < samples.len().min(2) {
+    if samples.len() > 1 && !has_earlier_match && found == unique + 1 {
         return Ok(None);
     }
-    if at + 1 == samples.len() {
-        return Ok(Some(Anchor::At { put: index, last: index }));
+    if found == samples.len() {
+        let has_counted_all = samples.len() - unique <= DENSE_SAMPLES;
+        return Ok(has_counted_all.then_some(Anchor::At { put: index, last: index }));
     }
-    let later = log.after(index);
-    let has_gap = later.last().is_some_and(|last| last.index - index != later.len() as u64);
     let is_last_intact = earlier.last().is_some_and(|id| records[*id].condition == Condition::Intact);
-    Ok((!has_gap && is_last_intact).then_some(Anchor::BeyondLog))
+    Ok((run == later.len() && is_last_intact).then_some(Anchor::BeyondLog))
 }
 
 /// One value for each of some revisions, in order. The last one is that of the last record.

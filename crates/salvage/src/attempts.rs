@@ -67,6 +67,7 @@ pub(crate) fn founding(evidence: &Evidence) -> StoredState {
         revision: Some(1),
         is_verified: true,
         later: if has_nothing { Later::No } else { newest.later },
+        later_index: newest.later_index,
         // Somebody may have put a database into a new member's directory.
         losses: has_nothing.then_some(Loss::Unverified).into_iter().collect(),
         ..StoredState::default()

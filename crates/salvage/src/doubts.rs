@@ -31,9 +31,10 @@ pub(crate) struct Doubts {
     pub marks: BTreeMap<Bytes, Reason>,
     /// Whether keys or revisions may differ from the cluster's without a mark that says so.
     pub is_incomplete: bool,
-    /// Whether an entry may have been refused for its user, or for its lease, other than in the replay.
+    /// Whether an entry may have been refused for its user, for its lease or by an alarm, other than in the replay.
     pub doubts_users: bool,
     pub doubts_leases: bool,
+    pub doubts_alarms: bool,
     by_lease: HashMap<i64, BTreeSet<Bytes>>,
 }
 
@@ -70,6 +71,7 @@ impl Doubts {
         let has_doubts = self.is_incomplete || !self.marks.is_empty();
         self.doubts_users && !request.is_from_root()
             || self.doubts_leases && uses_lease
+            || self.doubts_alarms && !request.puts.is_empty()
             || has_doubts && !request.conditions.iter().all(|range| self.is_certain(range))
     }
 

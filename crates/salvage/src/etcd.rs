@@ -63,6 +63,10 @@ pub(crate) fn read(
     for tree in &trees {
         let mut state = tree.state(&pages, &records);
         state.later = later(tree, &pages);
+        if state.later != Later::No {
+            let indexes = loose_trees(&pages, &records)?.into_iter().map(|tree| tree.position.index.get());
+            state.later_index = indexes.max().unwrap_or(0);
+        }
         if tree.txid.is_none() {
             // Any client can store a value that looks like a root page.
             state.doubtful_tables.extend(AUTH_TABLES);
@@ -109,11 +113,8 @@ fn trees(pages: &Pages, records: &Records) -> Result<(Vec<Tree>, bool), Error> {
     for meta in &pages.metas {
         trees.extend(Tree::read(pages, records, meta.root, Some(meta.txid))?);
     }
-    let has_metas = !trees.is_empty();
-    if !has_metas {
-        for root in pages.roots().take(MAX_LOOSE_ROOTS) {
-            trees.extend(Tree::read(pages, records, root, None)?);
-        }
+    if trees.is_empty() {
+        trees = loose_trees(pages, records)?;
     }
     trees.sort_by_key(|tree| std::cmp::Reverse((tree.position.index, tree.txid, tree.is_whole)));
     // A later transaction with an earlier index has an old root page, whose children have since been reused.
@@ -126,6 +127,12 @@ fn trees(pages: &Pages, records: &Records) -> Result<(Vec<Tree>, bool), Error> {
         trees.push(Tree::lost());
     }
     Ok((trees, may_be_interrupted))
+}
+
+/// The trees of the most promising root pages, whether or not a meta page names them.
+fn loose_trees(pages: &Pages, records: &Records) -> Result<Vec<Tree>, Error> {
+    let roots = pages.roots().take(MAX_LOOSE_ROOTS);
+    roots.filter_map(|root| Tree::read(pages, records, root, None).transpose()).collect()
 }
 
 /// Whether a transaction after that of `tree` was committed.

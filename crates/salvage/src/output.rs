@@ -193,6 +193,14 @@ impl<'a> Snapshot<'a> {
 fn tables(outcome: &Outcome<'_>, revision: i64) -> Result<Tables, Error> {
     let source = outcome.scratch.machine.snapshot_source().map_err(|error| outcome.scratch.failed(error.into()))?;
     let mut tables = source.tables().clone();
+    // A grant that was applied a second time may have been refused at first, or its revocation may be lost.
+    for key in outcome.stored_leases.iter().filter_map(|id| LeaseId::new(*id)).map(record_key) {
+        let value = outcome.base.state.tables.get(Table::Lease, &key).cloned();
+        // A lease in both may have a later checkpoint.
+        if value.is_some() != tables.get(Table::Lease, &key).is_some() {
+            tables.apply(TableOp { table: Table::Lease, key, value });
+        }
+    }
     let (compact, len) = Revision::new(revision, 0).to_bolt_key(false);
     let mut rows = vec![
         ("consistent_index", outcome.position.index.get().to_be_bytes().to_vec()),

@@ -7,15 +7,20 @@
 //! So the entries between the last write of a whole tree and its position are applied a second time. They must change
 //! nothing, and if they do, the tree's last page was an old one.
 
+mod later_tables;
 mod plan;
+
+use std::collections::HashSet;
 
 use bytes::Bytes;
 use dolmen_mvcc::Change;
 use dolmen_proto::etcdserverpb::RequestHeader;
 use dolmen_proto::raftpb::Entry;
+use dolmen_revlog::Table;
 use dolmen_types::LogPosition;
 use prost::Message;
 
+use self::later_tables::LaterTables;
 use self::plan::Plan;
 use crate::base::Base;
 use crate::doubts::Doubts;
@@ -39,6 +44,8 @@ pub(crate) struct Outcome<'a> {
     /// Whether changes of users may be missing, and whether that includes turning authentication on.
     pub doubts_users: bool,
     pub doubts_auth_switch: bool,
+    /// The leases whose last grant or revocation the stored tables already include.
+    pub stored_leases: HashSet<i64>,
     pub losses: Vec<Loss>,
     /// The last entry that the result includes.
     pub position: LogPosition,
@@ -54,8 +61,11 @@ pub(crate) fn run<'a>(
 ) -> Result<Option<Outcome<'a>>, Error> {
     let Some(plan) = Plan::new(evidence, &base)? else { return Ok(None) };
     let (scratch, doubts) = plan.load(evidence, &base, options.temp_dir)?;
+    let log = &evidence.log;
+    let applied = log.up_to(plan.tables_index).get(log.up_to(plan.first - 1).len()..).unwrap_or_default();
     let mut replay = Replay {
         evidence,
+        later_tables: LaterTables::of(log, applied)?,
         unconfirmed: base.later,
         confirmed_revision: Some(base.revision),
         repeated: Vec::new(),
@@ -67,6 +77,7 @@ pub(crate) fn run<'a>(
             is_base_stale: false,
             doubts_users: plan.doubts_users || plan.later != Later::No,
             doubts_auth_switch: plan.doubts_auth_switch || plan.later != Later::No,
+            stored_leases: HashSet::new(),
             losses: base.losses.clone(),
             position: base.state.position,
             entries: 0,
@@ -82,6 +93,7 @@ pub(crate) fn run<'a>(
 struct Replay<'a, 'e> {
     evidence: &'e Evidence,
     plan: Plan,
+    later_tables: LaterTables,
     outcome: Outcome<'a>,
     /// The later records that no entry has made yet.
     unconfirmed: &'a [RecordId],
@@ -93,7 +105,7 @@ struct Replay<'a, 'e> {
 }
 
 impl Replay<'_, '_> {
-    /// Returns false if a change contradicts a stored record, or if a stored record is left over.
+    /// Returns false if the replay contradicts a stored record or the stored revision, or if a stored record is left over.
     fn all_entries(&mut self, options: &Options<'_>) -> Result<bool, Error> {
         let log = &self.evidence.log;
         let mut previous = self.plan.first - 1;
@@ -111,7 +123,8 @@ impl Replay<'_, '_> {
                 break;
             }
             self.lose_entries(previous + 1, logged.index - 1);
-            if !self.entry(logged)? {
+            let passes_position = (previous..logged.index).contains(&self.plan.tables_index);
+            if passes_position && !self.has_stored_revision() || !self.entry(logged)? {
                 return Ok(false);
             }
             previous = logged.index;
@@ -120,7 +133,15 @@ impl Replay<'_, '_> {
         }
         self.end_repetition();
         self.lose_entries(previous + 1, self.plan.last_shown);
-        Ok(self.unconfirmed.is_empty())
+        Ok(self.unconfirmed.is_empty() && (previous > self.plan.tables_index || self.has_stored_revision()))
+    }
+
+    /// At the tables' position: whether a base that was cut off has reached the revision that belongs there. The records
+    /// that could confirm the replay may all be lost.
+    fn has_stored_revision(&self) -> bool {
+        let Outcome { base, scratch, .. } = &self.outcome;
+        let stored = base.state.revision.filter(|stored| base.state.is_verified && base.revision < *stored);
+        stored.is_none_or(|stored| scratch.revision() == stored)
     }
 
     /// etcd's restore leaves the old cluster's configuration in the database, and old releases leave old members there.
@@ -187,8 +208,15 @@ impl Replay<'_, '_> {
         if has_tables {
             self.renew_token(&mut entry, &request);
         }
+        if let Some(lease) = request.revoked().or(request.fields.lease_grant.as_ref().map(|grant| grant.id)) {
+            if has_tables && !self.outcome.base.state.doubtful_tables.contains(&Table::Lease) {
+                self.outcome.stored_leases.insert(lease);
+            } else {
+                self.outcome.stored_leases.remove(&lease);
+            }
+        }
         let doubts = &self.outcome.doubts;
-        let is_uncertain = doubts.is_uncertain(&request);
+        let is_uncertain = doubts.is_uncertain(&request) || self.later_tables.may_differ_for(logged.index, &request);
         let scope = if is_uncertain || has_tables { doubts.scope(&request) } else { Vec::new() };
         let is_before_stored = !self.unconfirmed.is_empty();
         let changes = self.outcome.scratch.apply(entry)?;

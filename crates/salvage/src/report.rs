@@ -189,7 +189,7 @@ impl fmt::Display for Loss {
                 f.write_str("all stored keys are lost: the snapshot has only those that the log still writes")
             }
             Self::Unverified => f.write_str("no stored key is left, so the log could not be compared with the data"),
-            Self::Leases => f.write_str("leases may be missing; keys whose lease is lost get one of an hour"),
+            Self::Leases => f.write_str("leases may be missing, or may have ended; keys whose lease is lost get one of an hour"),
             Self::Users => f.write_str("users and roles are doubtful, and were left out"),
             Self::Log => f.write_str("there is no log, so the last writes may be missing"),
             Self::ForeignLog => f.write_str("the log does not belong to this data, and was not replayed"),

@@ -42,17 +42,17 @@ pub(crate) fn read(
         compact: remains.compact,
         doubtful_tables: Table::ALL.to_vec(),
         later: Later::Certain,
-        may_be_pruned_later: remains.is_reclaimed,
+        may_be_pruned_later: true,
         ..StoredState::default()
     };
     if let Some(LastBatch { tables, position, revision, is_superseded, .. }) = remains.last_batch {
         state.tables = tables;
         state.doubtful_tables.clear();
         state.position = position;
-        state.revision = Some(revision);
+        state.revision = revision;
         state.is_verified = true;
         state.later = if is_superseded { Later::Certain } else { Later::No };
-        state.may_be_pruned_later &= is_superseded;
+        state.may_be_pruned_later = is_superseded;
     }
     Ok(Evidence {
         program: Program::Dolmen,

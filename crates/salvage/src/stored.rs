@@ -47,6 +47,8 @@ pub(crate) struct StoredState {
     /// Whether checksums prove that the records up to `revision` belong to `position`.
     pub is_verified: bool,
     pub later: Later,
+    /// The highest index that a later state may have had, as far as anything shows it. The log must reach it.
+    pub later_index: u64,
     pub losses: Vec<Loss>,
 }
 

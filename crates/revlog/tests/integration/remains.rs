@@ -83,7 +83,7 @@ fn an_intact_store_is_found_whole() {
     assert_eq!(files.missing(), []);
     assert_eq!((remains.gaps, remains.damaged_files), (vec![], vec![]));
     let last = remains.last_batch.expect("a batch");
-    assert_eq!((last.revision, last.position.index.get(), last.is_superseded), (LAST, LAST as u64, false));
+    assert_eq!((last.revision, last.position.index.get(), last.is_superseded), (Some(LAST), LAST as u64, false));
 }
 
 #[test]
@@ -108,16 +108,19 @@ fn without_a_footer_only_records_with_a_matching_checksum_count() {
 }
 
 #[test]
-fn without_a_manifest_a_missing_file_is_a_gap() {
+fn without_a_manifest_all_but_the_active_file_is_a_gap() {
     let mut files = Files::new();
     files.by_name.remove("MANIFEST").expect("a manifest");
-    assert_eq!(files.clone().scan().gaps, []);
+    let (active, _) = files.place(LAST);
+    let first_active = (2..=LAST).find(|main| files.place(*main).0 == active).expect("a record");
+    let gaps = [Revision::default()..=Revision::end_of(first_active - 1)];
+    let mut whole = files.clone();
+    assert_eq!(whole.scan().gaps, gaps);
+    assert_eq!(whole.missing(), []);
 
-    files.by_name.remove(&files.place(50).0);
-    let remains = files.scan();
-    let missing = files.missing();
-    assert!(missing.contains(&50));
-    assert_eq!(remains.gaps, [Revision::new(missing[0] - 1, 0)..=Revision::new(missing[missing.len() - 1] + 1, 0)]);
+    files.by_name.remove(&files.place(first_active - 1).0);
+    assert_eq!(files.scan().gaps, gaps);
+    assert!(files.missing().contains(&(first_active - 1)));
 }
 
 #[test]
@@ -129,6 +132,6 @@ fn damage_in_the_active_file_ends_the_whole_batches() {
     assert_eq!(files.missing(), [LAST - 1]);
     assert!(is_in_gap(&remains, LAST - 1));
     let last = remains.last_batch.expect("a batch");
-    assert_eq!((last.revision, last.is_superseded), (LAST - 2, true));
+    assert_eq!((last.revision, last.is_superseded), (Some(LAST - 2), true));
     assert_eq!(remains.damaged_files, [active]);
 }

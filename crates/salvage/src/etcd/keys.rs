@@ -4,13 +4,14 @@
 //! what is missing, except for the end of a revision: only neighbours in a leaf or in the tree prove that. Below it, a
 //! loose record may have been removed long ago, so it is used only in place of a lost page.
 
+use std::collections::HashSet;
 use std::ops::Range;
 
 use dolmen_types::Revision;
 
 use super::tree::Part;
 use crate::base::{is_within, merged};
-use crate::records::{Record, RecordId, Records};
+use crate::records::{Condition, KeyId, Record, RecordId, Records};
 
 /// See the fields of [`StoredState`](crate::stored::StoredState).
 pub(super) struct Keys {
@@ -82,7 +83,34 @@ pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, h
     });
 
     gaps.extend(uncompacted_gaps(records, &ordered, &has_predecessor, uncompacted, revision));
+    let damaged = damaged_deletions(records, &ordered, &gaps, uncompacted);
+    gaps.extend(damaged.into_iter().map(|at| at..Revision::new(at.main, at.sub + 1)));
     Keys { records: ordered, revision, gaps }
+}
+
+/// The revisions of deletions that may have had another key: they are in a damaged page, or their key did not exist.
+fn damaged_deletions(
+    records: &Records,
+    ordered: &[RecordId],
+    gaps: &[Range<Revision>],
+    uncompacted: Revision,
+) -> Vec<Revision> {
+    let all = ordered.iter().map(|id| &records[*id]);
+    let first_gap = gaps.iter().map(|gap| gap.start).min().unwrap_or(Revision::end_of(i64::MAX));
+    let must_follow_put =
+        |record: &Record| record.is_tombstone && (uncompacted..first_gap).contains(&record.revision());
+    let mut without_put: HashSet<KeyId> =
+        all.clone().filter(|record| must_follow_put(record)).map(|record| record.key).collect();
+    let mut damaged = Vec::new();
+    for record in all {
+        if !record.is_tombstone {
+            without_put.remove(&record.key);
+        } else if record.condition != Condition::Intact || must_follow_put(record) && without_put.contains(&record.key)
+        {
+            damaged.push(record.revision());
+        }
+    }
+    damaged
 }
 
 /// The gaps between records, from `uncompacted` on. `revision`: the last one of the tree, which is whole.

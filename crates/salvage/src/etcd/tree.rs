@@ -108,6 +108,8 @@ impl Tree {
 
     /// Removes the rows of bucket `meta` that are no part of Dolmen's table.
     fn take_positions(&mut self) {
+        // etcd 3.4 does not update a term that a later release has left.
+        let has_term = !self.tables.get(Table::Cluster, b"clusterVersion").is_some_and(|it| it.starts_with(b"3.4."));
         let mut take = |key: &'static str| {
             let value = self.tables.get(Table::Meta, key.as_bytes()).cloned();
             self.tables.apply(TableOp { table: Table::Meta, key: key.into(), value: None });
@@ -118,7 +120,8 @@ impl Tree {
             let main = Revision::from_bolt_key(&value?)?.0.main;
             (0..=MAX_REVISION).contains(&main).then_some(main)
         };
-        self.position = LogPosition::new(number(take("consistent_index")).min(MAX_INDEX), number(take("term")));
+        let term = number(take("term").filter(|_| has_term));
+        self.position = LogPosition::new(number(take("consistent_index")).min(MAX_INDEX), term);
         self.scheduled = revision(take("scheduledCompactRev"));
         self.finished = revision(take("finishedCompactRev"));
     }

@@ -45,6 +45,8 @@ pub(super) struct Plan {
     pub doubts_users: bool,
     pub doubts_auth_switch: bool,
     pub doubts_leases: bool,
+    /// Whether an alarm that is lost may have refused puts and grants.
+    pub doubts_alarms: bool,
 }
 
 /// What the entries name.
@@ -82,6 +84,8 @@ impl Plan {
         };
         let is_end_lost = base.is_end_lost() && !is_cut_off || is_at_position && keys_index > tables_index;
         let partly_stored = match anchor {
+            // A client may have repeated the tree's last puts, so any entry up to them may be missing from it.
+            Some(Anchor::At { put, last }) if is_end_lost && is_at_position => Some(put.min(tables_index + 1)..=last),
             Some(Anchor::At { put, last }) if is_end_lost => Some(put..=last),
             _ => None,
         };
@@ -96,9 +100,11 @@ impl Plan {
             later if !is_continued => later,
             // The entries of the later state may be lost too.
             Later::Certain if log.has_torn_end || log.after(newest_index).is_empty() => Later::Possible,
+            _ if log.entries.last().map_or(tables_index, |last| last.index) < state.later_index => Later::Possible,
             _ => Later::No,
         };
         let is_doubtful = |table: &Table| state.doubtful_tables.contains(table);
+        let doubts_alarms = tables_index > 0 && is_doubtful(&Table::Alarm);
         let before = keys_index.min(tables_index);
         let mut plan = Self {
             keys_index,
@@ -114,7 +120,8 @@ impl Plan {
             logged_voters: log.voters(),
             doubts_users: has_lost_changes || AUTH_TABLES.iter().any(is_doubtful),
             doubts_auth_switch: has_lost_changes || is_doubtful(&Table::Auth),
-            doubts_leases: has_lost_changes || is_doubtful(&Table::Lease),
+            doubts_leases: has_lost_changes || doubts_alarms || is_doubtful(&Table::Lease),
+            doubts_alarms,
         };
         for logged in log.after(before).iter().filter(|logged| state.may_be_pruned_later && logged.kind == Kind::Keys) {
             let compaction = log.request(logged)?.fields.compaction;
@@ -130,12 +137,13 @@ impl Plan {
         temp_dir: &Path,
     ) -> Result<(Scratch, Doubts), Error> {
         let records = &evidence.records;
-        let needs = self.needs(evidence)?;
+        let mut needs = self.needs(evidence)?;
         let mut doubts = Doubts::default();
         doubts.is_incomplete = base.may_lack_keys() || self.is_end_unknown || self.is_base_pruned;
         doubts.doubts_users =
             self.doubts_users && crate::users::may_be_on(evidence, base.state, self.doubts_auth_switch);
         doubts.doubts_leases = self.doubts_leases;
+        doubts.doubts_alarms = self.doubts_alarms;
         let mut loaded: Vec<RecordId> = Vec::new();
         for id in base.newest.iter().copied().filter(|id| !records[*id].is_tombstone) {
             let record = &records[id];
@@ -147,6 +155,8 @@ impl Plan {
             if is_named || needs.is_in_range(&key) {
                 doubts.load(key, record, base.doubt(record).or(self.is_end_unknown.then_some(Reason::MaybeStale)));
                 loaded.push(id);
+                // It existed before the replay, even if a failed grant names it first.
+                needs.leases.entry(record.lease).and_modify(|first_use| *first_use = first_use.or(Some(self.first)));
             }
         }
         let damaged = base.damaged.values().map(|id| records.key(*id)).collect::<Result<_, _>>()?;
@@ -182,7 +192,8 @@ impl Plan {
             }
         }
         // A lease that has ended before refuses puts, and so does its second revocation.
-        for logged in evidence.log.up_to(self.first - 1).iter().filter(|logged| logged.kind == Kind::Leases) {
+        let not_applied = evidence.log.up_to(self.keys_index.min(self.tables_index));
+        for logged in not_applied.iter().filter(|logged| logged.kind == Kind::Leases) {
             if let Some(lease) = evidence.log.request(logged)?.revoked() {
                 needs.revoked.remove(&lease);
             }

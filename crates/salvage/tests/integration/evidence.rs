@@ -6,38 +6,17 @@ use std::fs;
 use bytes::Bytes;
 use dolmen_bolt::BoltReader;
 use dolmen_proto::authpb::Permission;
-use dolmen_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use dolmen_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, RequestOp, TxnRequest, request_op,
-};
-use dolmen_salvage::{Authentication, Error, Loss, Options, Reason, Source, Step};
+use dolmen_proto::etcdserverpb::{AuthRoleAddRequest, AuthRoleGrantPermissionRequest};
+use dolmen_proto::membershippb::ClusterVersionSetRequest;
+use dolmen_proto::raftpb::{ConfChange, EntryType};
+use dolmen_salvage::{Authentication, Basis, Error, Loss, Options, Reason, Source, Step};
+use prost::Message;
 
-use crate::member::{Member, Request, edit, entries, find, put};
+use crate::member::{Member, edit, entries, find};
+use crate::requests::{Request, create, delete, grant, put, revoke};
 
 fn puts(prefix: &str) -> Vec<Request> {
     (0..5).map(|number| put(&format!("{prefix}{number}"), &format!("value of {prefix}{number}"), 0)).collect()
-}
-
-fn grant(id: i64) -> Request {
-    Request { lease_grant: Some(LeaseGrantRequest { id, ttl: 600 }), ..Default::default() }
-}
-
-fn revoke(id: i64) -> Request {
-    Request { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() }
-}
-
-fn delete(key: &'static str) -> Request {
-    Request { delete_range: Some(DeleteRangeRequest { key: key.into(), ..Default::default() }), ..Default::default() }
-}
-
-/// Puts the key if it does not exist.
-fn create(key: &'static str) -> Request {
-    let target_union = Some(TargetUnion::ModRevision(0));
-    let compare = Compare { key: key.into(), target: CompareTarget::Mod as i32, target_union, ..Default::default() };
-    let operation = RequestOp { request: put(key, "created", 0).put.map(request_op::Request::RequestPut) };
-    let txn = TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() };
-    Request { txn: Some(txn), ..Default::default() }
 }
 
 #[test]
@@ -140,6 +119,35 @@ fn an_old_last_page_is_noticed() {
 }
 
 #[test]
+fn repeated_puts_do_not_hide_the_writes_before_them() {
+    let later = [vec![delete("key0")], puts("key")[3..].to_vec()].concat();
+    let logged = [vec![Request::default(); 5], later].concat();
+    let (report, snapshot) = Member::new(&puts("key"), &logged).salvage_with(None).unwrap();
+    let is_marked = report.doubtful.iter().any(|doubt| doubt.key == "key0");
+    assert!(is_marked || find(&snapshot, "value of key0").is_none(), "{report:?}");
+}
+
+#[test]
+fn a_deletion_with_a_damaged_key_may_have_deleted_any_other() {
+    let requests = [vec![put("secret", "value", 0), delete("secret")], puts("key")].concat();
+    let member = Member::with_log(&requests, &[(entries(1, 2, &vec![Request::default(); 7]), 7)]);
+    edit(&member.database(), |bytes| {
+        let deletion = bytes.windows(6).rposition(|window| window == b"secret").unwrap();
+        bytes[deletion + 4..deletion + 6].fill(0);
+    });
+    let report = member.salvage();
+    let doubts: Vec<_> = report.doubtful.iter().map(|doubt| (&doubt.key[..], doubt.reason)).collect();
+    assert_eq!(doubts, [(&b"secret"[..], Reason::MaybeStale)]);
+}
+
+#[test]
+fn a_lease_stays_revoked_if_the_log_has_only_its_grant() {
+    let stored = [puts("key"), vec![grant(1), revoke(1)]].concat();
+    let report = Member::new(&stored, &stored[..6]).salvage();
+    assert!(report.is_exact() && report.leases == 0, "{report:?}");
+}
+
+#[test]
 fn an_empty_database_is_called_lost_and_locks_nobody_out() {
     let member = Member::new(&puts("key"), &puts("key"));
     edit(&member.database(), Vec::clear);
@@ -194,4 +202,38 @@ fn an_old_meta_page_may_hide_a_later_state_from_a_database_without_a_log() {
     fs::remove_dir_all(member.path("wal")).unwrap();
     let report = member.salvage();
     assert!(report.losses.contains(&Loss::LaterState), "{report:?}");
+}
+
+#[test]
+fn a_root_page_beyond_the_log_shows_a_later_state() {
+    let requests = [vec![Request::default()], puts("key")].concat();
+    for is_from_founding in [false, true] {
+        let mut logged = entries(1, 2, &requests);
+        if is_from_founding {
+            let context = r#"{"id":7,"peerURLs":["http://127.0.0.1:2380"]}"#.into();
+            let founder = ConfChange { node_id: 7, context, ..Default::default() };
+            logged[0].r#type = EntryType::EntryConfChange as i32;
+            logged[0].data = founder.encode_to_vec().into();
+        }
+        let member = Member::with_log(&requests, &[(logged, 6)]);
+        assert_eq!(member.salvage().basis == Basis::Log, is_from_founding);
+        edit(&member.database(), |bytes| {
+            let before = bytes.clone();
+            commit_index(bytes, 7);
+            let newest = if bytes[..4096] == before[..4096] { 4096 } else { 0 };
+            bytes[newest..newest + 4096].fill(0);
+        });
+        let report = member.salvage();
+        assert!(report.losses.contains(&Loss::LaterState), "{report:?}");
+    }
+}
+
+#[test]
+fn the_stored_term_of_etcd_3_4_does_not_make_its_log_foreign() {
+    for (version, is_own) in [("3.4.0", true), ("3.5.0", false)] {
+        let cluster_version_set = Some(ClusterVersionSetRequest { ver: version.into() });
+        let requests = [vec![Request { cluster_version_set, ..Default::default() }], puts("key")].concat();
+        let report = Member::with_log(&requests, &[(entries(1, 3, &requests), 6)]).salvage();
+        assert_eq!(report.is_exact(), is_own, "{report:?}");
+    }
 }

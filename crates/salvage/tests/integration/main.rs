@@ -1,6 +1,9 @@
-//! Directories that `cargo xtask salvage` rarely draws, made by hand.
+//! Directories that `cargo xtask salvage` rarely draws: made by hand, or drawn with tiny files.
 
 #![allow(clippy::disallowed_methods, reason = "a test has real files")]
 
+mod drawn;
 mod evidence;
+mod history;
 mod member;
+mod requests;

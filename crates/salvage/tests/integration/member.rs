@@ -8,7 +8,6 @@ use bytes::Bytes;
 use dolmen_bolt::{BoltWriter, PagePlan};
 use dolmen_env::{Mono, RealDisk, SimDisk};
 use dolmen_machine::{Config, Machine};
-use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use dolmen_proto::raftpb::{Entry, HardState};
 use dolmen_salvage::{Error, Options, Report, Source};
 use dolmen_types::MemberId;
@@ -16,12 +15,7 @@ use dolmen_wal::{Metadata, Wal, WalOptions};
 use prost::Message;
 use tempfile::TempDir;
 
-pub type Request = InternalRaftRequest;
-
-pub fn put(key: &str, value: &str, lease: i64) -> Request {
-    let put = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), lease, ..Default::default() };
-    Request { put: Some(put), ..Default::default() }
-}
+use crate::requests::Request;
 
 /// Entries of one term, the first at `index`. There are no founders, so the log alone is never used.
 pub fn entries(index: u64, term: u64, requests: &[Request]) -> Vec<Entry> {
