@@ -3,16 +3,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use dolmen_env::Rng;
+use dolmen_env::{RealDisk, Rng};
+use dolmen_wal::Location;
 
 use super::ledger::{Ledger, State};
 use super::remove;
 use crate::go::GoBinary;
-use crate::import;
 use crate::member::{Cluster, Restored};
 use crate::recovery::client::PASSWORD;
 use crate::run::{self, Result};
+use crate::{import, wait};
 
 /// A server, and Go's tool that restores a snapshot for it.
 #[derive(Clone)]
@@ -118,7 +120,12 @@ impl Origin {
                 cluster.restart()?;
                 ledger.reconnect(cluster.client(0))?;
             }
-            Past::Aged => pad(&mut ledger)?,
+            Past::Aged => {
+                pad(&mut ledger)?;
+                if program.is_dolmen() {
+                    wait_for_slots(cluster.data(0))?;
+                }
+            }
         }
         let data = cluster.data(0).to_owned();
         let mut old_databases = Vec::new();
@@ -156,4 +163,13 @@ fn pad(ledger: &mut Ledger) -> Result {
     ledger.delete_prefix("/padding")?;
     ledger.compact(0)?;
     ledger.defragment()
+}
+
+/// Dolmen purges a segment only after its slots name a later one, and they lag behind the log.
+fn wait_for_slots(data: &Path) -> Result {
+    let log = Location::from(&data.join("member/wal"));
+    wait::until(Duration::from_secs(60), || match dolmen_wal::synced(&RealDisk, &log) {
+        Some(synced) if synced.seq > 0 => Ok(()),
+        _ => Err("the slots still name the log's first segment".to_owned()),
+    })
 }
