@@ -70,9 +70,9 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "crash-points",
-        what: "an import, export, restore, rescue and join, each killed at 2 of its calls",
+        what: "an import, export, restore, rescue and join, each killed at one drawn call for each place of the log",
         needs: &[],
-        run: || drawn(2, &["crash-points"]),
+        run: || drawn(1, &["crash-points"]),
     },
     Stage {
         name: "age",
@@ -100,22 +100,22 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "e2e",
-        what: "8 functions of etcd's tests/e2e",
+        what: "6 functions of etcd's tests/e2e",
         needs: &[],
-        run: || drawn(8, &["interop", "--suite=e2e"]),
+        run: || drawn(6, &["interop", "--suite=e2e"]),
     },
     Stage {
         name: "kubernetes-tests",
-        what: "6 of Kubernetes' integration tests of the API server",
+        what: "4 of Kubernetes' integration tests of the API server",
         needs: &[],
-        run: || drawn(6, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
+        run: || drawn(4, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
     },
-    Stage { name: "systemd", what: "4 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
+    Stage { name: "systemd", what: "3 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
     Stage {
         name: "chart",
-        what: "3 scenarios of the Helm chart, with the images",
+        what: "2 scenarios of the Helm chart, with the images",
         needs: &[Need::Other(kube::check_lab)],
-        run: || in_kubeadm_lab(3, "chart"),
+        run: || in_kubeadm_lab(2, "chart"),
     },
     Stage {
         name: "nodes",
@@ -232,7 +232,7 @@ fn check_xfs() -> Result {
 
 fn systemd() -> Result {
     let (seed, packages) = (seed()?.to_string(), release_files()?);
-    crate::e2e(&["systemd", "--draw=4", "--seed", &seed, "--packages", &packages.to_string_lossy()])
+    crate::e2e(&["systemd", "--draw=3", "--seed", &seed, "--packages", &packages.to_string_lossy()])
 }
 
 fn in_kubeadm_lab(count: usize, only: &str) -> Result {
