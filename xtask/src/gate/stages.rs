@@ -8,7 +8,7 @@ use dolmen_harness::draw::Draw;
 
 use super::{hash, record, release_files, seed_of, server};
 use crate::nightly::{self, e2e};
-use crate::plan::{Need, Stage};
+use crate::plan::{self, Need, Stage};
 use crate::run::{self, Result};
 use crate::{attempts, chart, console, dist, kube, previous, vm};
 
@@ -16,7 +16,10 @@ use crate::{attempts, chart, console, dist, kube, previous, vm};
 pub const KUBERNETES_PACKAGE: &str = "apiserver";
 
 /// The stages that install the release files.
-const LABS: [&str; 4] = ["systemd", "chart", "nodes", "kubeadm"];
+const LABS: [&str; 2] = ["systemd", "kube"];
+
+/// For each cluster of the stage `kube`: how many scenarios to draw, and from which. Those named one by one always run.
+const KUBEADM_LABS: [(usize, &str); 3] = [(3, "chart"), (2, "nodes"), (1, "kubeadm,kubeadm-swap,kubeadm-return")];
 
 /// All needs are checked before the first stage, so each is named only once.
 pub const STAGES: &[Stage] = &[
@@ -112,22 +115,10 @@ pub const STAGES: &[Stage] = &[
     },
     Stage { name: "systemd", what: "3 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
     Stage {
-        name: "chart",
-        what: "2 scenarios of the Helm chart, with the images",
+        name: "kube",
+        what: "3 scenarios of the Helm chart, 2 on three nodes, from etcd to the image and back, and one more guide",
         needs: &[Need::Other(kube::check_lab)],
-        run: || in_kubeadm_lab(2, "chart"),
-    },
-    Stage {
-        name: "nodes",
-        what: "2 scenarios of the chart on three nodes",
-        needs: &[],
-        run: || in_kubeadm_lab(2, "nodes"),
-    },
-    Stage {
-        name: "kubeadm",
-        what: "from etcd to the image and back under kubeadm, and one more guide",
-        needs: &[],
-        run: || in_kubeadm_lab(1, "kubeadm,kubeadm-swap,kubeadm-return"),
+        run: kubeadm_labs,
     },
     Stage {
         name: "previous",
@@ -235,8 +226,14 @@ fn systemd() -> Result {
     crate::e2e(&["systemd", "--draw=3", "--seed", &seed, "--packages", &packages.to_string_lossy()])
 }
 
-fn in_kubeadm_lab(count: usize, only: &str) -> Result {
-    drawn(count, &["kube", "--only", only, "--dist", &release_files()?.to_string_lossy()])
+/// The clusters mostly wait for kubelets and controllers, so they run at the same time.
+fn kubeadm_labs() -> Result {
+    let files = &release_files()?.to_string_lossy().into_owned();
+    std::thread::scope(|scope| {
+        let labs = KUBEADM_LABS
+            .map(|(count, only)| scope.spawn(move || drawn(count, &["kube", "--only", only, "--dist", files])));
+        plan::all(labs.map(|lab| lab.join().expect("the thread only waits")))
+    })
 }
 
 fn previous_release() -> Result {
