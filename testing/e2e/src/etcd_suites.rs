@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::draw::{self, Draw};
 use crate::go::{self, GoBinary};
+use crate::in_memory::InMemory;
 use crate::run::{self, Result, Scratch, Tally};
 
 /// The forms of clusters to test.
@@ -33,6 +34,10 @@ const LIMIT: Duration = Duration::from_secs(480);
 const GRACE: Duration = Duration::from_secs(20);
 
 const NOTHING_RAN: &str = "nothing ran";
+
+/// It allows a put and its event 150 ms beside large reads. One slow sync of the disk fails it, also with Go's etcd, so
+/// its members keep their data in memory.
+const WITHOUT_DISK: &str = "TestWatchDelayForEvent";
 
 /// The test functions of the quick run: those that are short with Go's binaries and need no missing feature.
 const QUICK: &[&str] = &[
@@ -250,9 +255,12 @@ impl Suite<'_> {
             if self.minimal {
                 command.env("E2E_TEST_MINIMAL", "true");
             }
+            scratch.home(&mut command);
+            let memory = (function == WITHOUT_DISK).then(InMemory::new).flatten();
+            command.envs(memory.iter().map(|folder| ("TMPDIR", &folder.0)));
             said.clear();
             let limit = Some(LIMIT + GRACE);
-            let ended = run::watch(scratch.home(&mut command), limit, &mut |line| said.push(line.to_owned()))?;
+            let ended = run::watch(&mut command, limit, &mut |line| said.push(line.to_owned()))?;
             scratch.clear();
             Result::Ok((ended, said.iter().any(|line| line.starts_with("panic: test timed out"))))
         };

@@ -36,6 +36,7 @@ mod first_cluster;
 mod formats;
 mod hostile;
 mod import;
+mod in_memory;
 mod interop;
 mod kube;
 mod kubernetes_storage;

@@ -1,7 +1,7 @@
 //! Faults of backups.
 
-use super::machine::InMemory;
 use super::{Suite, ensure};
+use crate::in_memory::InMemory;
 use crate::member::make_private_dir;
 use crate::run::{self, Result};
 

@@ -1,30 +1,12 @@
 //! Faults of a member's machine.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 
 use super::Suite;
 use super::cluster::connections;
 use crate::hostile::disk::Small;
 use crate::member::Cluster;
 use crate::run::{self, Result};
-
-/// A folder in memory, and so on another file system than the members. It is removed when dropped.
-pub struct InMemory(pub PathBuf);
-
-impl InMemory {
-    /// `None` if the machine has no `/dev/shm`.
-    pub fn new() -> Option<Self> {
-        let dir = PathBuf::from(format!("/dev/shm/dolmen-doctor-{}", std::process::id()));
-        std::fs::create_dir(&dir).ok().map(|()| Self(dir))
-    }
-}
-
-impl Drop for InMemory {
-    fn drop(&mut self) {
-        let _left = run::remove(&self.0);
-    }
-}
 
 /// Starts a member under a program such as `prlimit`; `None` if that does not work here.
 fn start_under(suite: &Suite, wrapper: &str) -> Result<Option<Cluster>> {
