@@ -286,7 +286,7 @@ fn suite(name: &str) -> Result {
 
 fn model(package: &str, target: &str, tests: &str) -> Result {
     let mut cargo = builds::test_of(package, target)?;
-    cargo.arg(format!("--config=profile.ci.package.{package}.opt-level=1"));
+    cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=1"));
     run::run(cargo.arg(tests).env("DOLMEN_MODEL_SEEDS", "20000"))
 }
 

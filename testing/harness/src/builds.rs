@@ -1,6 +1,6 @@
 //! The one build that the Rust tests and the process scenarios share.
 //!
-//! Every command uses the profile `ci` and selects packages that turn on all features of the workspace, so Cargo resolves the
+//! Every command uses the profile `dev` and selects packages that turn on all features of the workspace, so Cargo resolves the
 //! same features and compiles nothing twice. The dependencies are optimized. The workspace's own crates have assertions
 //! and overflow checks, and compile incrementally unless `CARGO_INCREMENTAL` is 0.
 
@@ -8,28 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::run::{self, Result};
-
-const PROFILE: &str = "ci";
-
-/// Packages that wait for sockets and processes rather than compute: optimizing them costs more than it saves.
-const UNOPTIMIZED: &[&str] = &[
-    "dolmen",
-    "dolmen-admin",
-    "dolmen-bench",
-    "dolmen-cli",
-    "dolmen-client",
-    "dolmen-console",
-    "dolmen-ctl",
-    "dolmen-doctor",
-    "dolmen-e2e",
-    "dolmen-flags",
-    "dolmen-harness",
-    "dolmen-host",
-    "dolmen-member",
-    "dolmen-undo",
-    "dolmen-utl",
-    "xtask",
-];
 
 /// The packages without a library. Together they turn on every feature that the workspace does.
 const PROGRAMS: &[&str] = &["dolmen", "dolmen-bench", "dolmen-e2e", "dolmen-fuzz", "dolmen-load", "xtask"];
@@ -70,7 +48,7 @@ pub const BOLT: &str = "bolt";
 /// # Errors
 /// Cargo cannot list the workspace.
 pub fn cargo(subcommand: &str) -> Result<Command> {
-    with_settings(run::cargo([subcommand, "--profile", PROFILE]))
+    Ok(run::cargo([subcommand]))
 }
 
 /// `cargo test` for these packages.
@@ -98,7 +76,7 @@ pub fn select<'c>(cargo: &'c mut Command, packages: &[&str]) -> &'c mut Command 
     cargo.args(PROGRAMS.iter().chain(packages).map(|name| format!("--package={name}")))
 }
 
-/// Copies the third-party crates of the shared build to `artifacts`, the folder `ci` in another tree's target folder.
+/// Copies the third-party crates of the shared build to `artifacts`, the folder `debug` in another tree's target folder.
 /// Cargo then compiles only those that differ. Building in the shared folder instead would replace its programs. The
 /// workspace's crates stay behind: Cargo judges them by the times of their files, so it could take one tree's for the other's.
 ///
@@ -125,34 +103,8 @@ pub fn copy_dependencies(artifacts: &Path) -> Result {
 /// # Errors
 /// Like [`cargo`].
 pub fn nextest(packages: Packages) -> Result<Command> {
-    let mut cargo = with_settings(run::cargo(["nextest", "run", "--cargo-profile", PROFILE, "--no-fail-fast"]))?;
+    let mut cargo = run::cargo(["nextest", "run", "--no-fail-fast"]);
     cargo.args(packages.selection());
-    Ok(cargo)
-}
-
-/// A profile can override all dependencies at once, but the workspace's packages only by name. Overriding the
-/// dependencies instead would also optimize build scripts and procedural macros, which takes minutes.
-fn with_settings(mut cargo: Command) -> Result<Command> {
-    let listed = run::text(&mut run::cargo(["tree", "--workspace", "--depth=0", "--prefix=none"]))?;
-    // The compiler's defaults, which the profile would otherwise lose by inheriting from `release`.
-    let units = if std::env::var("CARGO_INCREMENTAL").is_ok_and(|value| value == "0") { 16 } else { 256 };
-    let mut settings = String::new();
-    for package in listed.lines().filter_map(|line| line.split_whitespace().next()) {
-        let level = u8::from(!UNOPTIMIZED.contains(&package));
-        // The profiler's tests look up frames by file and line.
-        let debug = if matches!(package, "dolmen" | "dolmen-member") { "line-tables-only" } else { "none" };
-        settings += &format!(
-            "[profile.{PROFILE}.package.{package}]\n\
-             opt-level = {level}\ncodegen-units = {units}\n\
-             debug = \"{debug}\"\ndebug-assertions = true\noverflow-checks = true\n"
-        );
-    }
-    let file = run::target().join("workspace-profile.toml");
-    if !run::read(&file).is_ok_and(|known| known == settings) {
-        run::make_dir(&run::target())?;
-        run::write(&file, &settings)?;
-    }
-    cargo.arg("--config").arg(file);
     Ok(cargo)
 }
 
@@ -175,7 +127,7 @@ pub fn program(name: &str) -> Result<PathBuf> {
 
 /// The path of a program that [`programs`] has built.
 pub fn path(name: &str) -> PathBuf {
-    let folder = run::target().join(PROFILE);
+    let folder = run::target().join("debug");
     if name == BOLT { folder.join("examples").join(name) } else { folder.join(name) }
 }
 

@@ -45,7 +45,7 @@ impl Tree {
             }
         }
         if !tree.root.join("target").exists() {
-            builds::copy_dependencies(&tree.root.join("target/ci"))?;
+            builds::copy_dependencies(&tree.root.join("target/debug"))?;
         }
         Ok(tree)
     }
