@@ -14,7 +14,7 @@ spec:
   terminationGracePeriodSeconds: 1800
   containers:
     - name: shadow
-      image: localhost/dolmen/etcd:3.7.3-dolmen.0.5.0
+      image: localhost/dolmen/etcd:3.7.3-dolmen.0.6.0
       command:
         - dolmen
         - shadow
