@@ -27,7 +27,7 @@ const USE_TLS: &str = r"set -e
 
 pub fn readme(lab: &Lab) -> Result {
     let (machine, section) = (lab.on(1), Section::read("README.md", "Use it on your etcd")?);
-    let [_install, doctor, undo] = Section::read("README.md", "Dolmen")?.blocks::<1>()?[0].steps()?;
+    let [_install, doctor, undo] = Section::read("README.md", "Install it")?.blocks::<1>()?[0].steps()?;
     let [_sample_undo, _sample_doctor, shadow] = section.blocks()?;
     let [shadow] = shadow.steps()?;
     lab.install_etcd(12)?;

@@ -11,7 +11,7 @@ const LEARNER_PAGE: &str = "docs/guide/shadow-learner.md";
 /// The README's commands, and then the guide's, all in a shell without variables.
 pub fn readme(plane: &mut ControlPlane) -> Result {
     let readme = Section::read("README.md", "Use it on your etcd")?;
-    let [_install, doctor, from_revisions] = Section::read("README.md", "Dolmen")?.blocks::<1>()?[0].steps()?;
+    let [_install, doctor, from_revisions] = Section::read("README.md", "Install it")?.blocks::<1>()?[0].steps()?;
     let [shadow] = readme.blocks::<3>()?[2].steps()?;
     let from_snapshot = from_revisions.with_flags(readme.span("--from")?);
     let [undo, status, console] = Section::read(PAGE, "Use it")?.blocks::<1>()?[0].steps()?;
