@@ -4,12 +4,14 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::builds;
 use crate::run::{self, Result};
 
 pub const RUST_TESTS: &str = "outside";
 pub const E2E: &str = "dolmen-e2e";
 pub const LOAD: &str = "dolmen-load";
+
+/// The profile in which the release builds its tests.
+const PROFILE: &str = "ci";
 
 /// The sources of a release, with its test programs.
 pub struct Release {
@@ -25,7 +27,6 @@ impl Release {
         if !release.program(RUST_TESTS).exists() {
             run::stage(&format!("build the tests of {commit}"), || {
                 release.unpack(commit)?;
-                builds::copy_dependencies(&release.artifacts())?;
                 release.compile()
             })?;
         }
@@ -54,7 +55,7 @@ impl Release {
     }
 
     fn artifacts(&self) -> PathBuf {
-        self.root.join("target/ci")
+        self.root.join("target").join(PROFILE)
     }
 
     fn lock(&self, name: &str) -> Result<File> {
@@ -70,7 +71,10 @@ impl Release {
     }
 
     fn compile(&self) -> Result {
-        let mut cargo = builds::cargo("build")?;
+        let mut cargo = run::cargo(["build", "--profile", PROFILE]);
+        // Lower levels save minutes, and the tests mostly wait.
+        cargo.arg(format!("--config=profile.{PROFILE}.opt-level=1"));
+        cargo.arg(format!("--config=profile.{PROFILE}.package.{E2E}.opt-level=0"));
         cargo.args(["--locked", "--workspace", "--bin", E2E, "--bin", LOAD, "--test", RUST_TESTS]);
         run::run(cargo.arg("--target-dir").arg(self.root.join("target")).current_dir(&self.root))?;
         let deps = self.artifacts().join("deps");

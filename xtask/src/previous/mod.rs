@@ -20,7 +20,7 @@ use crate::run::{self, Arguments, Result};
 use crate::{builds, plan};
 
 /// The commit of the last release.
-pub const RELEASE: &str = "d22d094d";
+pub const RELEASE: &str = "90a53890";
 
 /// A part that takes longer hangs.
 const TIME_LIMIT: Duration = Duration::from_secs(3600);
@@ -38,6 +38,9 @@ const PARTS: &[Part] = &[
     Part { name: "outside", e2e: None, filter: Some("--") },
     Part { name: "doctor", e2e: Some("doctor --server"), filter: Some("--only") },
     Part { name: "hostile", e2e: Some("hostile --quick --server"), filter: Some("--only") },
+    Part { name: "settings", e2e: Some("settings --quick --seed=1 --server"), filter: Some("--only") },
+    Part { name: "crash-points", e2e: Some("crash-points --quick --draw=2 --seed=1 --server"), filter: Some("--only") },
+    Part { name: "salvage", e2e: Some("salvage --directories=150 --server"), filter: None },
     Part { name: "operations", e2e: Some("interop --quick --suite=operations --server"), filter: None },
     Part { name: "scripts", e2e: Some("interop --quick --suite=scripts --server"), filter: Some("--run") },
     Part { name: "undo", e2e: Some("interop --quick --suite=undo --server"), filter: None },
@@ -45,6 +48,7 @@ const PARTS: &[Part] = &[
     Part { name: "metrics", e2e: Some("interop --suite=metrics --server"), filter: None },
     Part { name: "tools-diff", e2e: Some("tools-diff --tools"), filter: Some("--only") },
     Part { name: "disasters", e2e: Some("recovery --only=disasters --server"), filter: None },
+    Part { name: "versions", e2e: Some("recovery --only=versions --server"), filter: None },
     Part { name: "controllers", e2e: Some("controllers --only=plain --server"), filter: Some("--only") },
     Part { name: "uninstall", e2e: Some("controllers --only=uninstall --server"), filter: None },
     Part { name: "every-kind", e2e: Some("controllers --only=every-kind --server"), filter: None },
