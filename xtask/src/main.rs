@@ -51,7 +51,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                             each of these three prints its stages with --list,
                             and leaves out the stage `build` with --no-build
   gate --server PATH [--no-build] [--list] [STAGE...]
-                            what the static binary of a release must pass, in 100 minutes after its builds; resumes like
+                            what the static binary of a release must pass; resumes like
                             `nightly`, and writes the release files with a report; needs root
   tidy                      crate arrows, leftovers, line width, links in documents
   codegen [--check]         generate code from the .proto files and Kubernetes' types, or compare

@@ -1,4 +1,4 @@
-//! Builds and downloads what the gate's stages need, before their time counts.
+//! Builds and downloads what the gate's stages need, so that no build disturbs a test.
 
 use std::process::Command;
 

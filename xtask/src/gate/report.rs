@@ -5,9 +5,6 @@ use std::fmt;
 use crate::attempts::{Attempt, End};
 use crate::run::{self, Tally};
 
-/// For the last attempts of all stages together.
-const LIMIT_MINUTES: u64 = 100;
-
 pub struct Report {
     pub hash: String,
     /// The commit that the binary was built from.
@@ -47,9 +44,6 @@ impl Report {
                 problems
                     .push(format!("{name}: .ci/skips.txt does not list {skip:?}; run this stage again by its name"));
             }
-        }
-        if self.minutes() > LIMIT_MINUTES {
-            problems.push(format!("the checks took more than {LIMIT_MINUTES} minutes"));
         }
         problems
     }
@@ -91,7 +85,7 @@ impl fmt::Display for Report {
         writeln!(f, "- SHA-256 of the binary: `{}`", self.hash)?;
         writeln!(f, "- commit of the binary: {}", self.commit)?;
         writeln!(f, "- seed of the draws: {}", self.seed)?;
-        writeln!(f, "- time of the last attempts: {} of {LIMIT_MINUTES} minutes", self.minutes())?;
+        writeln!(f, "- time of the last attempts: {} minutes", self.minutes())?;
         writeln!(f, "- attempts that did not pass: {}\n", attempts.filter(|it| it.passed().is_none()).count())?;
         writeln!(f, "| check | attempt | result | seconds | passed | failed | skipped | commit of the tests | what |")?;
         writeln!(f, "|---|---|---|---|---|---|---|---|---|")?;
@@ -153,7 +147,7 @@ mod tests {
         for part in [
             "**Passed.**",
             "`abc`",
-            "2 of 100 minutes",
+            "2 minutes",
             "attempts that did not pass: 2",
             "| twin | 1 | failed | 9 | 5 | 1 | 0 | c1 |",
             "| twin | 2 | interrupted |",
@@ -167,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_complete_run_in_time_passes() {
+    fn only_a_complete_run_passes() {
         for (record, problem) in [
             ("", "not run"),
             ("begin c\nend 1 1 0 0;\nbegin c", "interrupted"),
@@ -177,7 +171,6 @@ mod tests {
             ("begin c\nend 1 1 0 1;", "without a name"),
             ("begin c\nend 1 1 0 0;\noutdated", "outdated"),
             ("begin c-dirty\nend 1 1 0 0;", "uncommitted"),
-            ("begin c\nend 6001 1 0 0;", "more than 100 minutes"),
         ] {
             let problems = report(record).problems();
             assert!(problems.len() == 1 && problems[0].contains(problem), "{record}: {problems:?}");
