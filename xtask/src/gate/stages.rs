@@ -73,9 +73,9 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "crash-points",
-        what: "an import, export, restore, rescue and join, each killed at one drawn call for each place of the log",
+        what: "an import, export, restore, rescue and join, each killed at 3 drawn calls for each place of the log",
         needs: &[],
-        run: || drawn(1, &["crash-points"]),
+        run: || drawn(3, &["crash-points"]),
     },
     Stage {
         name: "age",
@@ -103,17 +103,17 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "e2e",
-        what: "6 functions of etcd's tests/e2e",
+        what: "12 functions of etcd's tests/e2e",
         needs: &[],
-        run: || drawn(6, &["interop", "--suite=e2e"]),
+        run: || drawn(12, &["interop", "--suite=e2e"]),
     },
     Stage {
         name: "kubernetes-tests",
-        what: "4 of Kubernetes' integration tests of the API server",
+        what: "10 of Kubernetes' integration tests of the API server",
         needs: &[],
-        run: || drawn(4, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
+        run: || drawn(10, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
     },
-    Stage { name: "systemd", what: "3 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
+    Stage { name: "systemd", what: "4 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
     Stage {
         name: "kube",
         what: "3 scenarios of the Helm chart, 2 on three nodes, from etcd to the image and back, and one more guide",
@@ -223,7 +223,7 @@ fn check_xfs() -> Result {
 
 fn systemd() -> Result {
     let (seed, packages) = (seed()?.to_string(), release_files()?);
-    crate::e2e(&["systemd", "--draw=3", "--seed", &seed, "--packages", &packages.to_string_lossy()])
+    crate::e2e(&["systemd", "--draw=4", "--seed", &seed, "--packages", &packages.to_string_lossy()])
 }
 
 /// The clusters mostly wait for kubelets and controllers, so they run at the same time.
