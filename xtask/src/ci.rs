@@ -1,4 +1,4 @@
-//! `cargo xtask ci`: the checks that a change must pass in addition to `cargo xtask test`, sized for two cores.
+//! `cargo xtask ci`: the checks that a change must pass, sized for two cores.
 
 use std::process::Command;
 
@@ -6,13 +6,16 @@ use crate::builds;
 use crate::chart;
 use crate::completion;
 use crate::console;
+use crate::go;
 use crate::lint;
 use crate::loom;
 use crate::manual;
-use crate::plan::{self, BUILD, Background, Need, Stage};
+use crate::nextest;
+use crate::plan::{self, BUILD, Need, Stage};
 use crate::reference;
 use crate::run::{self, Result};
 use crate::runner;
+use crate::scenarios;
 use crate::tidy;
 
 /// Number of seeds that every run simulates, always the same ones.
@@ -20,18 +23,17 @@ const FIXED_SEEDS: &str = "300";
 /// Number of additional seeds, which change daily: over time CI covers new ground, and all runs of a day agree.
 const FRESH_SEEDS: u64 = 300;
 
-const BUILD_AND_GO: &[Need] = &[Need::Build, Need::Go];
 const SCRIPT: Need = Need::Program("script", "util-linux has it");
 
-/// Stages that slow down disks, judge how long an election takes or use fixed ports come before all of these.
-pub const BACKGROUND: &[Background] = &[
-    // These only compute, and use the processor time that the others leave.
-    Background { stages: &["clippy", "features", "sim", "loom", "vet"], nice: 19 },
-    // These mostly wait. They build no Go programs, whose files the other stages write.
-    Background { stages: &["controllers", "uninstall", "every-kind", "runaway", "disasters"], nice: 0 },
-];
-
 pub const STAGES: &[Stage] = &[
+    Stage {
+        name: "format",
+        what: "rustfmt",
+        needs: &[Need::Program("rustfmt", "run `rustup component add rustfmt`")],
+        run: format,
+    },
+    Stage { name: "tidy", what: "crate dependencies, leftovers, stale documents", needs: &[], run: || tidy::run(&[]) },
+    Stage { name: "test", what: "plain `cargo test`", needs: &[], run: || runner::quick(&[]) },
     Stage {
         name: "shellcheck",
         what: "lint shell scripts",
@@ -76,27 +78,27 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "process-tests",
-        what: "the Rust tests that start servers, except the few in `test`",
-        needs: &[],
+        what: "the slow Rust tests that start servers, and compatibility with releases",
+        needs: &[Need::Go, nextest::INSTALLED],
         run: runner::slow,
     },
     Stage {
         name: "program-tests",
-        what: "the unit tests of the scenarios, benchmarks, fuzz targets and load generator",
-        needs: &[],
-        run: runner::of_scenario_programs,
+        what: "the tests of the simulator, of the other packages in `testing`, and of xtask",
+        needs: &[nextest::INSTALLED],
+        run: runner::of_tools,
     },
     Stage {
         name: "go-tests",
         what: "the Rust tests that need Go, such as etcd's raft scripts",
-        needs: &[Need::Go],
+        needs: &[Need::Go, nextest::INSTALLED],
         run: runner::needing_go,
     },
     Stage {
         name: BUILD,
         what: "compile the server and its test programs",
         needs: &[],
-        run: || builds::programs(&["dolmen", "dolmen-sim", "dolmen-load", "dolmen-e2e"]),
+        run: || builds::programs(&["dolmen", "dolmen-sim", "dolmen-load"]).and_then(|()| scenarios::build_tests()),
     },
     Stage {
         name: "reference",
@@ -123,52 +125,16 @@ pub const STAGES: &[Stage] = &[
         run: || completion::check(&builds::path("dolmen")),
     },
     Stage {
-        name: "kill9",
-        what: "kill -9 under load",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["interop", "--quick", "--suite", "kill9"], &[("--server", "dolmen")]),
+        name: "go-programs",
+        what: "compile etcd and the Go programs of the scenarios",
+        needs: &[Need::Go],
+        run: || go::build(scenarios::GO_PROGRAMS),
     },
     Stage {
-        name: "hostile",
-        what: "full and stalled disks, damaged files, misbehaving peers and clients",
-        needs: BUILD_AND_GO,
-        run: || hostile(&[]),
-    },
-    Stage {
-        name: "doctor",
-        what: "doctor names the cause of each staged fault first",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["doctor"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "settings",
-        what: "faults, backup, restore, rescue, undo and doctor, each in the setting of a fixed seed",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["settings", "--quick", "--seed=1"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "crash-points",
-        what: "an import, export, restore, rescue and join, each killed at a few of its calls",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["crash-points", "--quick", "--draw=2", "--seed=1"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "salvage",
-        what: "150 damaged directories of etcd 3.4 to 3.7 and Dolmen",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["salvage", "--directories=150"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "mixed",
-        what: "Dolmen members join and leave a cluster of etcd 3.6 under writes",
-        needs: BUILD_AND_GO,
-        run: || hostile(&["--only", "growing-into-go"]),
-    },
-    Stage {
-        name: "common",
-        what: "a selection of etcd's tests/common",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["interop", "--quick", "--suite", "common"], &[("--server", "dolmen")]),
+        name: "scenarios",
+        what: "the short scenarios and outside suites: `cargo xtask scenarios --ci`",
+        needs: &[Need::Build, Need::Go, nextest::INSTALLED],
+        run: || scenarios::run(&["--ci", plan::NO_BUILD]),
     },
     Stage {
         name: "clippy",
@@ -180,7 +146,7 @@ pub const STAGES: &[Stage] = &[
         name: "features",
         what: "the server compiles without the features that tests turn on in its dependencies",
         needs: &[],
-        run: || run::run(builds::cargo("check")?.args(["-q", "-p", "dolmen"])),
+        run: || run::run(&mut run::cargo(["check", "-q", "-p", "dolmen"])),
     },
     Stage {
         name: "sim",
@@ -201,58 +167,10 @@ pub const STAGES: &[Stage] = &[
         run: || lint::go(&lint::KUBERNETES_MODULES),
     },
     Stage {
-        name: "controllers",
-        what: "undo of a namespace under Kubernetes' controllers",
-        needs: &[Need::Build],
-        run: || e2e(&["controllers", "--only", "plain"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "uninstall",
-        what: "undo of a Helm release in a busy cluster",
-        needs: &[Need::Build],
-        run: || e2e(&["controllers", "--only", "uninstall"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "every-kind",
-        what: "every kind of Kubernetes through a snapshot, undo -w yaml and another API server",
-        needs: &[Need::Build],
-        run: || e2e(&["controllers", "--only", "every-kind"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "runaway",
-        what: "a writer fills the quota under Kubernetes' controllers",
-        needs: &[Need::Build],
-        run: || e2e(&["controllers", "--only", "runaway-creations"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "interop",
-        what: "etcd's client and files, the same requests to Dolmen and etcd, and the commands of the manual",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["interop", "--quick"], &[("--server", "dolmen"), ("--bolt", "bolt")]),
-    },
-    Stage {
-        name: "disasters",
-        what: "three disasters in a row, with backups on SeaweedFS",
-        needs: &[Need::Build],
-        run: || e2e(&["recovery", "--only", "disasters"], &[("--server", "dolmen")]),
-    },
-    Stage {
-        name: "versions",
-        what: "a restore from the earlier versions in a bucket, with SeaweedFS and rclone",
-        needs: &[Need::Build],
-        run: || e2e(&["recovery", "--only", "versions"], &[("--server", "dolmen")]),
-    },
-    Stage {
         name: "console",
         what: "the console in Chromium, on Dolmen and on etcd",
         needs: &[Need::Build, Need::Go, console::NPM, console::CHROMIUM],
         run: || console::test(&builds::path("dolmen")),
-    },
-    Stage {
-        name: "tools-diff",
-        what: "the same command lines given to etcd's tools and to Dolmen's",
-        needs: BUILD_AND_GO,
-        run: || e2e(&["tools-diff"], &[("--tools", "dolmen")]),
     },
 ];
 
@@ -261,17 +179,19 @@ fn alerts() -> Result {
     run::run(Command::new("promtool").args(["test", "rules"]).arg(run::root().join("xtask/testdata/alerts.yaml")))
 }
 
+fn format() -> Result {
+    plan::all([
+        run::run(&mut run::cargo(["fmt", "--all", "--check"])),
+        run::run(&mut run::cargo(["fmt", "--check", "--manifest-path", "tools/codegen/Cargo.toml"])),
+        run::run(&mut run::cargo(["fmt", "--check", "--manifest-path", loom::MANIFEST])),
+    ])
+}
+
 fn clippy() -> Result {
-    // In the profile of the tests, whose build scripts and procedural macros are compiled already.
-    run::run(builds::cargo("clippy")?.args([
-        "-q",
-        "--workspace",
-        "--all-targets",
-        "--keep-going",
-        "--",
-        "-D",
-        "warnings",
-    ]))
+    // `--all-targets` leaves out what plain `cargo test` does.
+    plan::all(["--all-targets", runner::PROCESS_TESTS].map(|targets| {
+        run::run(&mut run::cargo(["clippy", "-q", "--workspace", targets, "--keep-going", "--", "-D", "warnings"]))
+    }))
 }
 
 fn simulate() -> Result {
@@ -292,18 +212,4 @@ fn simulate() -> Result {
 /// The first seed of the day: far from the fixed ones, short enough to type, and with no overlap between days.
 fn seed_of_the_day() -> u64 {
     1_000_000 + crate::sim::today() * FRESH_SEEDS
-}
-
-fn hostile(arguments: &[&str]) -> Result {
-    e2e(&[&["hostile", "--quick"], arguments].concat(), &[("--server", "dolmen"), ("--load", "dolmen-load")])
-}
-
-/// Runs `dolmen-e2e`. `programs`: flags, each with the name of the built program that it takes.
-fn e2e(arguments: &[&str], programs: &[(&str, &str)]) -> Result {
-    let mut command = Command::new(builds::path("dolmen-e2e"));
-    command.args(arguments).current_dir(run::root());
-    for (flag, name) in programs {
-        command.arg(flag).arg(builds::path(name));
-    }
-    run::run_to_total(&mut command)
 }

@@ -3,13 +3,10 @@
 use std::process::Command;
 
 use crate::go::GoBinary;
-use crate::plan::{self, Need, Stage};
+use crate::plan::{Need, Stage};
 use crate::previous::{self, RELEASE};
 use crate::run::{self, Arguments, Result};
-use crate::{asan, builds, candidate, codegen, dist, fuzz, kube, lint, sim, vm};
-
-/// The commit of the last release whose backups have no timelines.
-const BEFORE_TIMELINES: &str = "61d79d9";
+use crate::{asan, builds, candidate, codegen, dist, fuzz, kube, lint, runner, scenarios, sim, vm};
 
 const GO: &[Need] = &[Need::Go];
 const SERVER_AND_GO: &[Need] = &[Need::Server, Need::Go];
@@ -76,10 +73,16 @@ pub const STAGES: &[Stage] = &[
         run: || model("dolmen-backup", "--test=integration", "model::"),
     },
     Stage {
+        name: "damage",
+        what: "tens of thousands of restores from damaged snapshots",
+        needs: &[],
+        run: damaged_snapshots,
+    },
+    Stage {
         name: "upgrade",
         what: "a rolling upgrade under load from the last release, and back",
         needs: &[Need::Server, Need::Go, Need::Other(|| has_commit(RELEASE))],
-        run: || e2e(&["upgrade", "--from", RELEASE]),
+        run: || e2e(&["upgrade"]),
     },
     Stage {
         name: "previous",
@@ -89,15 +92,9 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "recovery",
-        what: "disasters, and backup repositories shared with a release that has no timelines",
-        needs: &[Need::Server, Need::Other(|| has_commit(BEFORE_TIMELINES))],
-        run: || e2e(&["recovery", "--from", BEFORE_TIMELINES]),
-    },
-    Stage {
-        name: "recovery-previous",
-        what: "a backup repository that this release and the last one write and prune in turn",
+        what: "disasters, and backup repositories shared with the last release and with one that has no timelines",
         needs: &[Need::Server, Need::Other(|| has_commit(RELEASE))],
-        run: || e2e(&["recovery", "--only", "upgrade", "--from", RELEASE]),
+        run: || e2e(&["recovery"]),
     },
     Stage {
         name: "upgrade-etcd",
@@ -115,7 +112,7 @@ pub const STAGES: &[Stage] = &[
         name: "settings",
         what: "faults, backup, restore, rescue, undo and doctor, each in every pair of values of a setting",
         needs: &[Need::Server, Need::Go, Need::Other(|| has_commit(RELEASE))],
-        run: || e2e(&["settings", "--pairs", "--seed", &sim::today().to_string(), "--from", RELEASE]),
+        run: || e2e(&["settings", "--pairs", "--seed", &sim::today().to_string()]),
     },
     Stage {
         name: "crash-points",
@@ -145,13 +142,13 @@ pub const STAGES: &[Stage] = &[
         name: "twin",
         what: "twenty pairs of a fault and an event, beside etcd",
         needs: SERVER_AND_GO,
-        run: || e2e(&["twin", "--draw", "20", "--seed", &sim::today().to_string()]),
+        run: || e2e(&["twin", "--sample", "20", "--seed", &sim::today().to_string()]),
     },
     Stage {
         name: "interop",
         what: "the suites that `ci` shortens or leaves out, in full",
         needs: SERVER_AND_GO,
-        run: || plan::all(SHORTENED.map(suite)),
+        run: || e2e(&SHORTENED),
     },
     Stage {
         name: "power-loss",
@@ -163,7 +160,7 @@ pub const STAGES: &[Stage] = &[
         name: "systemd",
         what: "the manual's commands on Debian with systemd, from Debian's etcd",
         needs: &[Need::Server],
-        run: systemd,
+        run: || e2e(&["systemd"]),
     },
     Stage {
         name: "doctor-hosts",
@@ -182,45 +179,45 @@ pub const STAGES: &[Stage] = &[
         name: "age",
         what: "the tenth year of a cluster costs what its first month does, on a dynamic build of the sources",
         needs: &[Need::Program("cc", "install a C compiler")],
-        run: || crate::e2e(&["age"]),
+        run: || scenarios::run(&["age"]),
     },
-    Stage { name: "robustness", what: "etcd's tests/robustness", needs: SERVER_AND_GO, run: || suite("robustness") },
+    Stage { name: "robustness", what: "etcd's tests/robustness", needs: SERVER_AND_GO, run: || e2e(&["robustness"]) },
     Stage {
         name: "shadow",
         what: "a shadow of each etcd release, and the ways back",
         needs: SERVER_AND_GO,
-        run: || e2e(&["interop", "--suite=shadow", "--load", &builds::release("dolmen-load")?.to_string_lossy()]),
+        run: || under_load("shadow"),
     },
     Stage {
         name: "mixed",
         what: "etcd's tests/common on mixed clusters",
         needs: SERVER_AND_GO,
-        run: || suite("mixed"),
+        run: || e2e(&["mixed"]),
     },
-    Stage { name: "e2e", what: "etcd's tests/e2e", needs: SERVER_AND_GO, run: || suite("e2e") },
+    Stage { name: "e2e", what: "etcd's tests/e2e", needs: SERVER_AND_GO, run: || e2e(&["e2e"]) },
     Stage {
         name: "buckets",
         what: "backups in an emulated S3 bucket with Object Lock",
         needs: &[Need::Server, Need::Go, Need::Program("python3", "install Python 3 with venv and pip")],
-        run: || suite("buckets"),
+        run: || e2e(&["buckets"]),
     },
     Stage {
         name: "kubernetes",
         what: "a real API server on three members, a proxy and a read replica",
         needs: SERVER_AND_GO,
-        run: || suite("kubernetes"),
+        run: || e2e(&["kubernetes"]),
     },
     Stage {
         name: "kubernetes-tests",
         what: "Kubernetes' integration tests of the API server, storage, encryption and garbage collection",
         needs: SERVER_AND_GO,
-        run: || suite("kubernetes-tests"),
+        run: || e2e(&["kubernetes-tests"]),
     },
     Stage {
         name: "kubernetes-storage",
         what: "Kubernetes' model of storage correctness, on its etcd store and its watch cache",
         needs: SERVER_AND_GO,
-        run: || suite("kubernetes-storage"),
+        run: || e2e(&["kubernetes-storage"]),
     },
     Stage {
         name: "undo-model",
@@ -256,12 +253,6 @@ fn dist_of_candidate() -> Result {
     }
 }
 
-fn systemd() -> Result {
-    let (server, packages) = (candidate::server()?, run::Scratch::new("systemd-packages")?);
-    dist::package_for_lab(&server, &packages.dir)?;
-    crate::e2e(&["systemd", "--packages", &packages.dir.to_string_lossy()])
-}
-
 fn doctor_on_hosts() -> Result {
     let (server, etcd) = (candidate::server()?, crate::go::GoBinary::Etcd36.build()?);
     for (lab, etcd) in [("systemd", "debian-12".into()), ("systemd", etcd.clone()), ("kubeadm", etcd)] {
@@ -274,30 +265,28 @@ fn doctor_on_hosts() -> Result {
 fn controllers_138() -> Result {
     GoBinary::KubeControllers138.build()?;
     let folder = GoBinary::KubeApiserver138.build()?.with_file_name("");
-    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default());
-    let mut scenarios = Command::new(builds::program("dolmen-e2e")?);
-    scenarios.args(["controllers", "--server"]).arg(candidate::server()?);
-    run::run_to_total(scenarios.env("PATH", path).current_dir(run::root()))
-}
-
-fn suite(name: &str) -> Result {
-    e2e(&["interop", "--suite", name])
+    e2e(&["controllers", "--path", &folder.to_string_lossy()])
 }
 
 fn model(package: &str, target: &str, tests: &str) -> Result {
-    let mut cargo = builds::test_of(package, target)?;
+    let mut cargo = builds::test_of(package, target);
     cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=1"));
-    run::run(cargo.arg(tests).env("DOLMEN_MODEL_SEEDS", "20000"))
+    runner::cargo_test(cargo.arg(tests).env("DOLMEN_MODEL_SEEDS", "20000"), None)
 }
 
-/// Runs a command of `testing/e2e` on the server under test.
+fn damaged_snapshots() -> Result {
+    let mut cargo = builds::test_of("dolmen-datadir", "--test=integration");
+    runner::cargo_test(cargo.arg("damage::").env("DOLMEN_DAMAGE", "full"), None)
+}
+
+/// Runs `cargo xtask scenarios` on the server under test.
 pub fn e2e(arguments: &[&str]) -> Result {
-    crate::e2e(&[arguments, &["--server", &candidate::server()?.to_string_lossy()]].concat())
+    scenarios::run(&[arguments, &["--server", &candidate::server()?.to_string_lossy()]].concat())
 }
 
 /// Like [`e2e`], for scenarios that need the load generator at full speed.
-fn under_load(command: &str) -> Result {
-    e2e(&[command, "--load", &builds::release("dolmen-load")?.to_string_lossy()])
+fn under_load(suite: &str) -> Result {
+    e2e(&[suite, "--load", &builds::release("dolmen-load")?.to_string_lossy()])
 }
 
 /// Takes `--server PATH`, and returns the other arguments.

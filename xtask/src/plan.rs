@@ -1,15 +1,15 @@
-//! A list of named stages and how it is run: `test`, `ci`, `nightly` and `gate` are such lists.
+//! A list of named stages and how it is run: `ci`, `nightly` and `gate` are such lists.
 //!
 //! A failed stage does not end the run, so that one run shows all failures. A stage that cannot run here is reported as
-//! skipped, with the reason.
+//! skipped, with the reason. A skip that [`skips`] does not allow fails its stage.
 
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Output};
+use std::process::{Command, ExitCode};
 use std::time::Instant;
 
 use crate::attempts::{self, End};
 use crate::run::{self, Result, Tally};
-use crate::{candidate, go};
+use crate::{candidate, go, member, skips};
 
 /// The name of the stage that [`Need::Build`] refers to.
 pub const BUILD: &str = "build";
@@ -30,13 +30,6 @@ pub struct Stage {
     pub what: &'static str,
     pub needs: &'static [Need],
     pub run: fn() -> Result,
-}
-
-/// Stages that run one after the other in a process of their own.
-pub struct Background {
-    pub stages: &'static [&'static str],
-    /// The process's nice value.
-    pub nice: u8,
 }
 
 /// What a stage cannot run without.
@@ -71,17 +64,8 @@ impl Need {
 /// Runs the stages that `arguments` name, or all of them, and ends with a summary whose last line is
 /// `N passed, N failed, N skipped`. `--list` prints the stages.
 ///
-/// All groups of `background` start at the first of their stages, and run beside each other and the remaining stages.
-/// Their output comes last.
-///
 /// Without names, stages that have passed according to `records` do not run again.
-pub fn run(
-    command: &str,
-    stages: &[Stage],
-    background: &[Background],
-    records: Records,
-    arguments: &[String],
-) -> ExitCode {
+pub fn run(command: &str, stages: &[Stage], records: Records, arguments: &[String]) -> ExitCode {
     if arguments == ["--list"] {
         stages.iter().for_each(|stage| println!("{:14} {}", stage.name, stage.what));
         return ExitCode::SUCCESS;
@@ -98,29 +82,7 @@ pub fn run(
     selected.retain(|stage| !built || stage.name != BUILD);
     let begin = Instant::now();
     let mut progress = Progress { summary: String::new(), built, records, resumes: names.is_empty() };
-    let is_background = |stage: &&Stage| background.iter().any(|group| group.stages.contains(&stage.name));
-    let (first, rest) = selected.split_at(selected.iter().position(is_background).unwrap_or(selected.len()));
-    progress.run(first);
-    let foreground: Vec<_> = rest.iter().copied().filter(|stage| !is_background(stage)).collect();
-    if foreground.is_empty() || !progress.built {
-        progress.run(rest);
-    } else {
-        std::thread::scope(|scope| {
-            let mut children = Vec::new();
-            for group in background {
-                let names: Vec<_> =
-                    rest.iter().map(|stage| stage.name).filter(|name| group.stages.contains(name)).collect();
-                // No names would select all stages.
-                if !names.is_empty() {
-                    children.push(scope.spawn(move || run_in_child(command, &names, group.nice)));
-                }
-            }
-            progress.run(&foreground);
-            for child in children {
-                progress.add_child(child.join().expect("the thread only waits"));
-            }
-        });
-    }
+    progress.run(&selected);
     let total = Tally::now();
     println!("{SUMMARY}{}\nxtask {command} took {:.0} s\n{total}", progress.summary, begin.elapsed().as_secs_f64());
     run::flush();
@@ -147,53 +109,35 @@ impl Progress {
 
     /// Fails only if the stage's record cannot be read or written.
     fn run_or_resume(&mut self, stage: &Stage) -> Result {
-        let line = |end: &End| format!("{:14} {:6} s  {}{}", stage.name, end.seconds, end.tally, end.reason);
+        let line = |end: &End, cpu: &str| {
+            format!("{:14} {:6} s {cpu:>6} s of CPU  {}{}", stage.name, end.seconds, end.tally, end.reason)
+        };
         let record = (self.records)(stage);
         if let Some(record) = &record {
             let last = attempts::read(record)?.pop().unwrap_or_default();
             if let Some(end) = last.passed().filter(|_| self.resumes) {
-                // `.ci/run` judges the skips again.
                 last.notes.iter().for_each(|note| println!("{note}"));
                 end.tally.record();
-                self.summary.push_str(&format!("{}  (in an earlier run)\n", line(end)));
+                self.summary.push_str(&format!("{}  (in an earlier run)\n", line(end, "-")));
                 return Ok(());
             }
             attempts::begin(record, &candidate::commit())?;
         }
         let (before, begin) = (Tally::now(), Instant::now());
-        let (succeeded, reason) = run_stage(stage, self.built);
+        let cpu_before_us = member::children_cpu_us();
+        let (succeeded, mut reason) = run_stage(stage, self.built);
+        let cpu_seconds = (member::children_cpu_us() - cpu_before_us) / 1e6;
+        let notes = run::take_notes();
+        if let Err(why) = skips::judge(&skips::read_list()?, &notes, Tally::now().since(before).skipped) {
+            println!("{}: FAILED: {why}", stage.name);
+            run::count(0, 1);
+            reason += &format!("  FAILED: {why}");
+        }
         self.built |= succeeded && stage.name == BUILD;
         let end = End { seconds: begin.elapsed().as_secs(), tally: Tally::now().since(before), reason };
-        self.summary.push_str(&format!("{}\n", line(&end)));
-        let notes = run::take_notes();
+        self.summary.push_str(&format!("{}\n", line(&end, &format!("{cpu_seconds:.0}"))));
         record.map_or(Ok(()), |record| attempts::end(&record, &notes, &end))
     }
-
-    /// Prints and counts the result of [`run_in_child`].
-    fn add_child(&mut self, output: Result<Output>) {
-        let text = output.map_or_else(|why| why, |it| String::from_utf8_lossy(&[it.stderr, it.stdout].concat()).into());
-        let crashed =
-            (text.as_str(), "FAILED: the stages ended without a result", Tally { failed: 1, ..Tally::default() });
-        let (log, summary, tally) = split_output(&text).unwrap_or(crashed);
-        print!("{log}");
-        self.summary.extend(summary.lines().map(|line| format!("{line}  (in the background)\n")));
-        tally.record();
-    }
-}
-
-/// Runs stages in another process, which has its own priority, output and counts.
-fn run_in_child(command: &str, names: &[&str], nice: u8) -> Result<Output> {
-    let xtask = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
-    run::output(Command::new("nice").args(["-n", &nice.to_string()]).arg(xtask).args([command, NO_BUILD]).args(names))
-}
-
-/// Splits what [`run()`] prints into the stages' output, their lines of the summary, and the total.
-fn split_output(text: &str) -> Option<(&str, &str, Tally)> {
-    let (log, rest) = text.rsplit_once(SUMMARY)?;
-    let (summary, end) = rest.rsplit_once("\n\n")?;
-    let numbers: Vec<u64> = end.lines().last()?.split(' ').filter_map(|word| word.parse().ok()).collect();
-    let [passed, failed, skipped] = numbers.try_into().ok()?;
-    Some((log, summary, Tally { passed, failed, skipped }))
 }
 
 /// The named stages in the order of the plan, with the build if one of them needs it; all stages if none is named.
@@ -261,19 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_complete_output_of_a_child_has_a_result() {
-        let total = Tally { passed: 3, failed: 1, skipped: 2 };
-        let begin = format!("log\n{SUMMARY}lint\nsuite\n\nxtask ci took 7 s\n");
-        assert_eq!(split_output(&format!("{begin}{total}\n")), Some(("log\n", "lint\nsuite", total)));
-        assert_eq!((split_output(&begin), split_output("log")), (None, None));
-    }
-
-    #[test]
     fn a_stage_that_cannot_run_is_skipped_and_only_a_passed_one_is_not_repeated() {
         let before = Tally::now();
         let succeeded: Vec<bool> = STAGES.iter().map(|stage| run_stage(stage, false).0).collect();
         assert_eq!(succeeded, [true, false, false]);
         assert_eq!(Tally::now().since(before), Tally { passed: 1, failed: 1, skipped: 1 });
+        run::take_notes();
 
         let _scratch = run::Scratch::new("records").expect("a folder");
         let records: Records =
@@ -287,7 +224,7 @@ mod tests {
 
         let partly = || {
             run::count(1, 0);
-            run::skip("a check", "no tool");
+            run::skip("expected failure of a check", "no tool");
             Ok(())
         };
         let (before, stage) = (Tally::now(), Stage { name: "partly", what: "", needs: &[], run: partly });
@@ -295,6 +232,15 @@ mod tests {
         progress.run(&[&stage, &stage]);
         assert!(progress.summary.contains("earlier run"));
         assert_eq!(Tally::now().since(before), Tally { passed: 2, failed: 0, skipped: 2 });
+
+        let unlisted = || {
+            run::count(1, 0);
+            run::skip("another check", "no tool");
+            Ok(())
+        };
+        let before = Tally::now();
+        progress.run(&[&Stage { name: "unlisted", what: "", needs: &[], run: unlisted }]);
+        assert_eq!(Tally::now().since(before), Tally { passed: 1, failed: 1, skipped: 1 });
 
         // An interrupted attempt voids the pass before it.
         let record = records(&stage).expect("a path");

@@ -1,4 +1,4 @@
-//! `cargo xtask age`: the tenth year of a cluster costs what its first month does.
+//! The suite `age`: the tenth year of a cluster costs what its first month does.
 //!
 //! Two clusters get the same writes, one within 30 days and the other within ten years of a stepped [`clock`]. Then both
 //! are measured side by side, so that the load of the machine affects them alike.
@@ -10,12 +10,12 @@ mod life;
 mod store;
 mod traffic;
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use self::life::{Habits, Life, ROUNDS_IN_STEP};
-use crate::builds;
-use crate::run::{self, Arguments, Result, Scratch};
+use crate::run::{Result, Scratch};
+use crate::runner::{self, Test};
 
 /// How long anything may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -31,46 +31,18 @@ const LAST_DAYS: u64 = 4;
 /// The busy days of the old cluster. Ten years of their times would take 1.2 GB in each member's store.
 const BUSY_DAYS: u64 = 100;
 
-/// Runs `cargo xtask age` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let mut only = None;
-    let mut server = None;
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--only" => only = Some(arguments.value(name)?),
-            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
-    let chosen: Vec<_> = HABITS.into_iter().filter(|(name, _)| only.is_none_or(|only| only == *name)).collect();
-    if chosen.is_empty() {
-        return Err(format!("--only takes {}", HABITS.map(|(name, _)| name).join(" or ")));
-    }
-    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
-    if !clock::can_step(&server)? {
-        run::skip("age", "the clock of a static binary cannot be stepped");
-        return Ok(());
+pub fn tests() -> [Test; 2] {
+    HABITS.map(|(name, habits)| Test::new(format!("age::{name}"), move |server| compare(server, name, habits)).alone())
+}
+
+fn compare(server: &Path, name: &str, habits: Habits) -> Result {
+    if !clock::can_step(server)? {
+        return runner::skip("the clock of a static binary cannot be stepped");
     }
     let scratch = Scratch::new("age")?;
     // Scripts are written before any thread starts a program, which could inherit one that is open.
-    let mut pairs = Vec::new();
-    for (name, habits) in chosen {
-        let begin = |age: &str| Life::begin(&server, habits, &scratch.dir.join(name).join(age));
-        pairs.push((name, begin("young")?, begin("old")?));
-    }
-    // The clusters mostly wait, so all age at once.
-    let errors: Vec<String> = std::thread::scope(|scope| {
-        let start = |(name, young, old)| scope.spawn(move || run::stage(name, || compare(name, young, old)));
-        let threads: Vec<_> = pairs.into_iter().map(start).collect();
-        let outcomes = threads.into_iter().map(|thread| thread.join().expect("no panic"));
-        let counted = outcomes.inspect(|outcome| run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err())));
-        counted.filter_map(Result::err).collect()
-    });
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
-}
-
-fn compare(name: &str, mut young: Life, mut old: Life) -> Result {
+    let mut young = Life::begin(server, habits, &scratch.dir.join("young"))?;
+    let mut old = Life::begin(server, habits, &scratch.dir.join("old"))?;
     side_by_side(|| age_a_month(&mut young), || age_ten_years(name, &mut old))?;
     costs::compare(name, &mut young, &mut old)
 }

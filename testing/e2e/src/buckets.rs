@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::member::{self, Cluster};
+use crate::namespaces;
 use crate::run::{self, Result, Scratch};
 
 /// A PyPI package that emulates S3.
@@ -39,7 +40,14 @@ fn python() -> Result<PathBuf> {
     let python = dir.join("bin/python");
     if !dir.join("bin/moto_server").is_file() {
         run::text(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
-        run::text(Command::new(&python).args(["-m", "pip", "install", "-q", "--disable-pip-version-check", MOTO]))?;
+        run::text(namespaces::downloader(&python).args([
+            "-m",
+            "pip",
+            "install",
+            "-q",
+            "--disable-pip-version-check",
+            MOTO,
+        ]))?;
     }
     Ok(python)
 }
@@ -85,9 +93,7 @@ pub fn run(server: &Path) -> Result {
         (&there, &["prune", "--keep", "hourly=1", "--apply"]),
     ];
     for (begin, words) in steps {
-        let said = run::text(Command::new(&dolmen).args(begin).args(words));
-        run::count(u64::from(said.is_ok()), u64::from(said.is_err()));
-        said?;
+        run::text(Command::new(&dolmen).args(begin).args(words))?;
     }
     Ok(())
 }

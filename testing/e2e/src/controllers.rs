@@ -1,4 +1,4 @@
-//! `cargo xtask controllers`: undo while Kubernetes' controllers run, and a [`runaway`] writer beside them.
+//! The suite `controllers`: undo while Kubernetes' controllers run, and a [`runaway`] writer beside them.
 //!
 //! Each undo scenario installs an application, deletes it with `kubectl`, and runs `undo` without `--at`. Two minutes later,
 //! every object must be as it was, unless the plan named it as an exception. [`mistakes`] does the like in a busy cluster,
@@ -12,17 +12,17 @@ mod runaway;
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use self::mistakes::MISTAKES;
 use self::runaway::RUNAWAYS;
-use crate::builds;
 use crate::control_plane::{self, ControlPlane, PATIENCE};
-use crate::draw::Draw;
-use crate::run::{self, Arguments, Result, Scratch};
+use crate::options;
+use crate::run::{Result, Scratch};
+use crate::runner::{self, Test};
 use crate::wait;
 
 /// The time after which the guarantee must hold.
@@ -73,56 +73,33 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "stuck-encrypted", progress: Progress::Stuck, ..ENCRYPTED },
 ];
 
-/// Takes the server and a scratch folder.
-type Test = Box<dyn Fn(&Path, &Path) -> Result>;
+const IN_CI: [&str; 3] = ["plain", "uninstall", "runaway-creations"];
 
-/// Runs `cargo xtask controllers` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let (mut only, mut server, mut count, mut seed) = (None, None, None, 1);
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--only" => only = Some(arguments.value(name)?),
-            "--draw" => count = Some(arguments.parsed(name)?),
-            "--seed" => seed = arguments.parsed(name)?,
-            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
-    let undos = SCENARIOS.iter().map(|it| (it.name, Box::new(|server: &Path, dir: &Path| it.run(server, dir)) as Test));
-    let runaways =
-        RUNAWAYS.iter().map(|it| (it.name, Box::new(|server: &Path, dir: &Path| it.run(server, dir)) as Test));
-    let mistakes =
-        MISTAKES.iter().map(|it| (it.name, Box::new(|server: &Path, dir: &Path| it.run(server, dir)) as Test));
-    let others: [(_, Test); 5] = [
-        (audit::NAME, Box::new(move |server, dir| audit::run(server, dir, seed))),
-        (kinds::NAME, Box::new(kinds::run)),
-        (manifests::ON_DOLMEN, Box::new(manifests::on_dolmen)),
-        (manifests::ON_ETCD, Box::new(manifests::on_etcd)),
-        (snapshot::NAME, Box::new(snapshot::run)),
+pub fn tests() -> Vec<Test> {
+    let mut tests = vec![
+        // Its list of kinds is that of one release of Kubernetes, and the suite `controllers` also runs under the next.
+        Test::new(kinds::NAME, |server| in_scratch(server, kinds::run)).in_ci(),
+        test(audit::NAME, |server, dir| audit::run(server, dir, options::seed())),
+        test(manifests::ON_DOLMEN, manifests::on_dolmen),
+        test(manifests::ON_ETCD, manifests::on_etcd),
+        test(snapshot::NAME, snapshot::run),
     ];
-    let all: Vec<_> = undos.chain(mistakes).chain(others).chain(runaways).collect();
-    // The list of kinds is that of one release of Kubernetes, and the other scenarios also run under the next.
-    let chosen: Vec<_> =
-        all.iter().filter(|(name, _)| only.map_or(*name != kinds::NAME, |only| only == *name)).collect();
-    if chosen.is_empty() {
-        let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
-        return Err(format!("--only takes one of {}", names.join(", ")));
-    }
-    let chosen = Draw { count, seed }.pick(chosen, |scenario| scenario.0);
+    tests.extend(SCENARIOS.iter().map(|undo| test(undo.name, |server, dir| undo.run(server, dir))));
+    tests.extend(MISTAKES.iter().map(|mistake| test(mistake.name, |server, dir| mistake.run(server, dir))));
+    tests.extend(RUNAWAYS.iter().map(|runaway| test(runaway.name, |server, dir| runaway.run(server, dir))));
+    tests
+}
+
+/// `scenario` takes the server and a scratch folder.
+fn test(name: &str, scenario: impl FnOnce(&Path, &Path) -> Result + Send + 'static) -> Test {
+    Test::new(format!("controllers::{name}"), |server| in_scratch(server, scenario)).in_ci_if(IN_CI.contains(&name))
+}
+
+fn in_scratch(server: &Path, scenario: impl FnOnce(&Path, &Path) -> Result) -> Result {
     if let Some(why) = control_plane::missing_program() {
-        chosen.iter().for_each(|(name, _)| run::skip(name, &why));
-        return Ok(());
+        return runner::skip(&why);
     }
-    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
-    let scratch = Scratch::new("controllers")?;
-    let mut errors = Vec::new();
-    for (name, test) in chosen {
-        let outcome = run::stage(name, || test(&server, &scratch.dir.join(name)));
-        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-        errors.extend(outcome.err());
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+    scenario(server, &Scratch::new("controllers")?.dir.join("plane"))
 }
 
 impl Scenario {

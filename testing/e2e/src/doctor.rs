@@ -1,4 +1,4 @@
-//! `cargo xtask doctor`: stages faults with real processes, and checks that `ctl doctor` names each cause first.
+//! The suite `doctor`: stages faults with real processes, and checks that `ctl doctor` names each cause first.
 //!
 //! Every run of doctor must end within ten seconds, with the exit code of its report. The commands that it suggests are
 //! run as printed.
@@ -23,11 +23,12 @@ use dolmen_harness::setting::{self, Setting};
 use serde_json::Value;
 
 use self::diagnosis::Diagnosis;
-use crate::builds;
 use crate::go::GoBinary;
 use crate::hostile::World;
 use crate::member::Cluster;
-use crate::run::{self, Arguments, Result};
+use crate::options;
+use crate::run::{self, Result};
+use crate::runner::Test;
 use crate::settings::PASSWORD;
 use crate::wait;
 
@@ -161,6 +162,12 @@ impl<'w> Suite<'w> {
         Self { dolmen, world, etcd, clusters: Cell::new(0), faults: Cell::new(0), failures: Cell::new(0) }
     }
 
+    fn run(&self, group: Group) -> Result<String> {
+        group(self)?;
+        ensure(self.failures.get() == 0, format_args!("{} checks failed", self.failures.get()))?;
+        Ok(format!("{} faults", self.faults.get()))
+    }
+
     fn dir(&self) -> &Path {
         &self.world.scratch.dir
     }
@@ -216,9 +223,8 @@ impl<'w> Suite<'w> {
         ensure(refusal.contains("database space exceeded"), format!("the quota was not reached: {refusal}"))
     }
 
-    /// Counts and prints one result.
+    /// Prints one result. A failure does not end the group.
     fn check<T>(&self, name: &str, outcome: Result<T>) -> Option<T> {
-        run::count(outcome.is_ok().into(), outcome.is_err().into());
         self.failures.set(self.failures.get() + usize::from(outcome.is_err()));
         match &outcome {
             Ok(_) => println!("ok: {name}"),
@@ -291,43 +297,20 @@ fn base64(bytes: impl AsRef<[u8]>) -> String {
 /// Runs the group `name` in a world that has a setting.
 pub fn run_one(name: &str, world: &World) -> Result<String> {
     let (_, group) = GROUPS.iter().find(|(known, _)| *known == name).ok_or_else(|| format!("no group {name}"))?;
-    let suite = Suite::new(world.dolmen(), world, Some(world.go_etcd()));
-    group(&suite)?;
-    ensure(suite.failures.get() == 0, format_args!("{} checks failed", suite.failures.get()))?;
-    Ok(format!("{} faults", suite.faults.get()))
+    Suite::new(world.dolmen(), world, Some(world.go_etcd())).run(*group)
 }
 
-/// Runs `cargo xtask doctor` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let (mut only, mut server, mut etcd) = (None, None, None);
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        let path = |text: &str| Path::new(text).canonicalize().map_err(|error| format!("{text}: {error}"));
-        match name {
-            "--only" => only = Some(arguments.value(name)?.split(',').collect::<Vec<_>>()),
-            "--server" => server = Some(path(arguments.value(name)?)?),
-            "--etcd" => etcd = Some(path(arguments.value(name)?)?),
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
-    let names: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
-    if let Some(unknown) = only.iter().flatten().find(|name| !names.contains(name)) {
-        return Err(format!("unknown group {unknown:?}: expected {}", names.join(", ")));
-    }
-    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
-    let (mut faults, mut failed) = (0, Vec::new());
-    for (name, group) in GROUPS.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| only.contains(name))) {
-        let begin = Instant::now();
-        let world = World::new(&server, &format!("doctor-{name}"), true, None)?;
-        let suite = Suite::new(server.clone(), &world, etcd.clone());
-        if let Err(why) = group(&suite) {
-            suite.check::<()>(&format!("staging {name}"), Err(why));
-        }
-        println!("{name}: {} faults in {:.1} s\n", suite.faults.get(), begin.elapsed().as_secs_f64());
-        run::flush();
-        faults += suite.faults.get();
-        failed.extend((suite.failures.get() > 0).then_some(*name));
-    }
-    println!("{faults} faults were staged");
-    ensure(failed.is_empty(), format!("failed: {}", failed.join(", ")))
+/// Whether doctor's findings in this group rest on measured times.
+pub fn runs_alone(group: &str) -> bool {
+    matches!(group, "machine" | "requests")
+}
+
+pub fn tests() -> impl Iterator<Item = Test> {
+    GROUPS.iter().map(|&(name, group)| {
+        let test = Test::measuring(format!("doctor::{name}"), move |server| {
+            let world = World::new(server, &format!("doctor-{name}"), true)?;
+            Suite::new(server.to_owned(), &world, options::ETCD.get()).run(group)
+        });
+        test.in_ci().alone_if(runs_alone(name))
+    })
 }

@@ -16,11 +16,13 @@ use std::time::Duration;
 use crate::draw::{self, Draw};
 use crate::go::{self, GoBinary};
 use crate::in_memory::InMemory;
-use crate::run::{self, Result, Scratch, Tally};
+use crate::options;
+use crate::run::{self, Result, Scratch};
+use crate::runner::Test;
 
 /// The forms of clusters to test.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Forms {
+enum Forms {
     /// Only Dolmen members: without TLS, and with TLS from files and self-signed.
     OneRelease,
     /// Also clusters with a minority and with a quorum of Go etcd 3.6.18.
@@ -33,7 +35,7 @@ const LIMIT: Duration = Duration::from_secs(480);
 /// Time for a test function that hangs to print its stacks.
 const GRACE: Duration = Duration::from_secs(20);
 
-const NOTHING_RAN: &str = "nothing ran";
+const NOTHING_RAN: &str = "nothing ran, apart from skips and expected failures";
 
 /// It allows a put and its event 150 ms beside large reads. One slow sync of the disk fails it, also with Go's etcd, so
 /// its members keep their data in memory.
@@ -103,8 +105,21 @@ struct Suite<'a> {
     whole: bool,
 }
 
+/// They run alone, because many of their functions have short timeouts.
+pub fn tests() -> [Test; 4] {
+    [
+        Test::new("common", |server| run_common(server, Forms::OneRelease)).in_ci().alone(),
+        Test::new("mixed", |server| run_common(server, Forms::Mixed)).alone(),
+        Test::new("e2e", run_e2e).in_shared_network(),
+        Test::new("tools", |server| run_tools((!options::CONTROL.is_set()).then_some(server))).in_shared_network(),
+    ]
+}
+
 /// Runs `tests/common` against `server`, with Go's tools.
-pub fn run(server: &Path, forms: Forms, quick: bool, only: Option<&str>, draw: Draw) -> Result {
+fn run_common(server: &Path, forms: Forms) -> Result {
+    let quick = options::QUICK.is_set();
+    let only: Option<String> = options::RUN.get();
+    let draw = Draw::of_sample();
     let mut binaries = vec![
         ("etcd", server.to_owned()),
         ("etcdctl", GoBinary::Etcdctl.build()?),
@@ -120,7 +135,7 @@ pub fn run(server: &Path, forms: Forms, quick: bool, only: Option<&str>, draw: D
         list: "common-expected.txt",
         forms,
         minimal: quick,
-        wanted: &|function| match only {
+        wanted: &|function| match &only {
             Some(part) => function.contains(part),
             None => !quick || QUICK.contains(&function),
         },
@@ -131,7 +146,9 @@ pub fn run(server: &Path, forms: Forms, quick: bool, only: Option<&str>, draw: D
 }
 
 /// Runs `tests/e2e` with `dolmen` as server and tools, and Go etcd 3.6.18 as the last release.
-pub fn run_e2e(dolmen: &Path, only: Option<&str>, draw: Draw) -> Result {
+fn run_e2e(dolmen: &Path) -> Result {
+    let only: Option<String> = options::RUN.get();
+    let draw = Draw::of_sample();
     let mut binaries: Vec<_> = ["etcd", "etcdctl", "etcdutl"].map(|name| (name, dolmen.to_owned())).into();
     binaries.push(("etcd-last-release", GoBinary::Etcd36.build()?));
     Suite {
@@ -141,7 +158,7 @@ pub fn run_e2e(dolmen: &Path, only: Option<&str>, draw: Draw) -> Result {
         list: "e2e-expected.txt",
         forms: Forms::OneRelease,
         minimal: false,
-        wanted: &|function| only.is_none_or(|part| function.contains(part)),
+        wanted: &|function| only.as_ref().is_none_or(|part| function.contains(part)),
         draw,
         whole: only.is_none() && draw.count.is_none(),
     }
@@ -150,7 +167,9 @@ pub fn run_e2e(dolmen: &Path, only: Option<&str>, draw: Draw) -> Result {
 
 /// Runs `tests/common` and the tool tests of `tests/e2e` with Go's server, and with `tools` as `etcdctl` and `etcdutl`:
 /// the binary `dolmen`, or `None` for Go's own as a control.
-pub fn run_tools(tools: Option<&Path>, quick: bool, only: Option<&str>) -> Result {
+fn run_tools(tools: Option<&Path>) -> Result {
+    let quick = options::QUICK.is_set();
+    let only: Option<String> = options::RUN.get();
     let tool = |judge: GoBinary| match tools {
         Some(dolmen) => Ok(dolmen.to_owned()),
         None => judge.build(),
@@ -169,13 +188,13 @@ pub fn run_tools(tools: Option<&Path>, quick: bool, only: Option<&str>) -> Resul
             list: "tools-expected.txt",
             forms: Forms::OneRelease,
             minimal: true,
-            wanted: &|function| match only {
+            wanted: &|function| match &only {
                 Some(part) => function.contains(part),
                 None if package == "e2e" && quick => QUICK_TOOL_FUNCTIONS.contains(&function),
                 None if package == "e2e" => TOOL_FUNCTIONS.iter().any(|prefix| function.starts_with(prefix)),
                 None => !quick || QUICK.contains(&function),
             },
-            draw: Draw::default(),
+            draw: Draw::of_sample(),
             whole: false,
         };
         match suite.run() {
@@ -297,12 +316,12 @@ impl Suite<'_> {
 
     fn report(&self, results: &Results, expected: &Expected) -> Result {
         let leaves = results.leaves();
-        let (mut tally, mut faults) = (Tally::default(), Vec::new());
+        let mut faults = Vec::new();
         let mut lines = String::new();
         for (path, outcome) in &leaves {
             lines.push_str(&format!("{outcome:?} {path}\n"));
             match expected.judge(path, *outcome) {
-                Ok(()) if *outcome == Outcome::Pass => tally.passed += 1,
+                Ok(()) if *outcome == Outcome::Pass => {}
                 Ok(()) if *outcome == Outcome::Skip => {
                     run::skip(&format!("tests/{} {path}", self.package), "etcd's suite skips it");
                 }
@@ -340,8 +359,7 @@ impl Suite<'_> {
             of(Outcome::Skip),
             faults.len()
         );
-        Tally { failed: faults.len() as u64, ..tally }.record();
-        if leaves.is_empty() {
+        if !results.has_verdict(expected) {
             return Err(NOTHING_RAN.into());
         }
         if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }

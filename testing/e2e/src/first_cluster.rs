@@ -40,7 +40,6 @@ pub fn run(server: &Path) -> Result {
     let ended = run::watch(scratch.home(&mut bash), Some(LIMIT), &mut |line| said.push(line.to_owned()))?;
     scratch.sweep();
     let well = ended.code == Some(0) && said.iter().any(|line| line.contains(LAST));
-    run::count(u64::from(well), u64::from(!well));
     if well {
         println!("{DOCUMENT}: all as the text says");
         return Ok(());

@@ -39,7 +39,6 @@ pub fn run(server: &Path) -> Result {
         return Err(format!("the snapshot is of revision {revision}, the server at {}", ours.revision));
     }
     println!("boltcheck: {}", run::text(Command::new(GoBinary::Boltcheck.path()).arg(&snapshot))?.trim());
-    run::count(2, 0);
 
     // Not with the last release, because etcd refuses data written by a newer one.
     let data = scratch.dir.join("restored.etcd");
@@ -58,12 +57,10 @@ pub fn run(server: &Path) -> Result {
         return Err(format!("Go etcd, restored from our snapshot, says {found:?}; we say {ours:?}"));
     }
     println!("Go etcd, restored from the snapshot, has the same hash {} at revision {}", found.hash, found.revision);
-    run::count(1, 0);
 
     cluster.stop();
     let wal = cluster.data(0).join("member/wal");
     println!("walcheck: {}", run::text(Command::new(GoBinary::Walcheck.path()).arg(&wal))?.trim());
-    run::count(1, 0);
     Ok(())
 }
 

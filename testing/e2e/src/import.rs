@@ -13,7 +13,9 @@ use std::process::Command;
 
 use crate::go::{self, GoBinary};
 use crate::member::{Cluster, Restored};
+use crate::options;
 use crate::run::{self, Result, Scratch};
+use crate::runner::Test;
 
 use state::{Auth, kept_buckets};
 pub use state::{State, etcdctl};
@@ -21,8 +23,13 @@ pub use state::{State, etcdctl};
 /// A part that runs once per release: gets Dolmen's server and tools, and a folder to create.
 type Part = fn(&Release, &Path, &Path, &Path) -> Result<String>;
 
-/// Number of databases in the quick form.
-pub const QUICK: usize = 6;
+/// The releases whose data is imported, the newest first: the name, the server, and its `etcdutl`.
+pub const RELEASES: [(&str, GoBinary, Option<GoBinary>); 3] = [
+    ("3.7.5", GoBinary::Etcd37, Some(GoBinary::Etcdutl)),
+    ("3.6.18", GoBinary::Etcd36, None),
+    ("3.5.16", GoBinary::Etcd3516, Some(GoBinary::Etcdutl3516)),
+];
+const OLDEST: usize = RELEASES.len() - 1;
 
 /// A release of etcd whose data is imported.
 pub struct Release {
@@ -32,17 +39,10 @@ pub struct Release {
     etcdutl: Option<PathBuf>,
 }
 
-/// Builds the newest `count` of the releases whose data is imported.
-///
-/// # Errors
-/// A build fails.
-pub fn releases(count: usize) -> Result<Vec<Release>> {
-    let all = [
-        ("3.7.5", GoBinary::Etcd37, Some(GoBinary::Etcdutl)),
-        ("3.6.18", GoBinary::Etcd36, None),
-        ("3.5.16", GoBinary::Etcd3516, Some(GoBinary::Etcdutl3516)),
-    ];
-    all.into_iter().take(count).map(|(name, server, tool)| Release::build(name, server, tool)).collect()
+/// Builds one of [`RELEASES`].
+pub fn release(index: usize) -> Result<Release> {
+    let (name, server, tool) = RELEASES[index];
+    Release::build(name, server, tool)
 }
 
 impl Release {
@@ -66,85 +66,53 @@ pub fn etcd34() -> Result<std::path::PathBuf> {
     Ok(past::etcd34()?.program)
 }
 
-/// Runs all parts, or only the named one: `databases` random databases (or one of them, by its number); `kept`:
-/// features that random databases lack; `swap`; `past`: clusters whose members have changed; `v2`; and in the full form
-/// `damage`: tens of thousands of restores from damaged snapshots.
-///
-/// # Errors
-/// The difference, and the database in which it was found.
-pub fn run(server: &Path, databases: usize, only: Option<&str>) -> Result {
-    go::build(&[GoBinary::Etcdctl, GoBinary::Etcdutl, GoBinary::Etcd37, GoBinary::Etcd36, GoBinary::Randomdb])?;
-    let scratch = Scratch::new("import")?;
-    let releases = releases(3)?;
-    let dolmen = scratch.dir.join("etcd");
-    run::place(server, &dolmen)?;
-    let tools = scratch.dir.join("dolmen");
-    run::place(server, &tools)?;
-    let mut failures = Vec::new();
-    let wanted = |part: &str| only.is_none_or(|only| only == part);
-    let one = only.and_then(|only| only.parse::<usize>().ok());
-    if let Some(part) = only
-        && !["databases", "kept", "swap", "past", "v2", "damage"].contains(&part)
-        && one.is_none_or(|at| at >= databases)
-    {
-        return Err(format!(
-            "there is no part {part}: --run takes databases, kept, swap, past, v2, damage, or a number below {databases}"
-        ));
+/// Random databases; `kept`: features that those lack; `swap`; `past`: clusters whose members have changed; and `v2`.
+pub fn tests() -> Vec<Test> {
+    let (databases, pasts) = if options::QUICK.is_set() { (6, 6) } else { (50, 24) };
+    let mut tests = vec![test("v2", |dolmen, tools, dir| v2::run(&release(OLDEST)?, dolmen, tools, dir))];
+    for seed in 0..databases {
+        tests.push(test(&format!("databases::{seed}"), move |dolmen, tools, dir| database(seed, dolmen, tools, dir)));
     }
-    let chosen: Vec<usize> = (0..databases).filter(|at| wanted("databases") || one == Some(*at)).collect();
-    for &at in &chosen {
-        let release = &releases[at % releases.len()];
-        let members = if at % 4 == 3 { 3 } else { 1 };
-        // Two of three databases per release come from killed members, whose log is ahead of the database.
-        let killed = at / releases.len() % 3 != 0;
-        let dir = scratch.dir.join(format!("db{at}"));
-        let case = Case { dir: dir.clone(), release, dolmen: &dolmen, tools: &tools, seed: at as u64, members, killed };
-        let what = format!("database {at} of etcd {}, {members} members", release.name);
-        failures.extend(told(&what, case.run()));
-        scratch.sweep();
-        run::remove(&dir)?;
+    for seed in 0..pasts {
+        tests.push(test(&format!("past::{seed}"), move |dolmen, _, dir| changed_members(seed, dolmen, dir)));
     }
-    for release in &releases {
-        let dir = |what: &str| scratch.dir.join(format!("{what}-{}", release.name));
+    for (index, (version, ..)) in RELEASES.iter().enumerate() {
         let parts: [(&str, Part); 2] = [("kept", kept::kept), ("swap", swap::swap)];
-        for (what, part) in parts.into_iter().filter(|(what, _)| wanted(what)) {
-            let outcome = part(release, &dolmen, &tools, &dir(what));
-            failures.extend(told(&format!("{what}, etcd {}", release.name), outcome));
-        }
-        scratch.sweep();
+        tests.extend(parts.map(|(name, part)| {
+            test(&format!("{name}::{version}"), move |dolmen, tools, dir| part(&release(index)?, dolmen, tools, dir))
+        }));
     }
-    if wanted("past") {
-        let newest = Release::build("3.5.37", GoBinary::Etcd35, Some(GoBinary::Etcdutl35))?;
-        let oldest = past::etcd34().inspect_err(|why| run::skip("clusters that began with etcd 3.4", why)).ok();
-        for seed in 0..if databases > QUICK { 24 } else { 6 } {
-            let last = if seed % 3 == 2 { &newest } else { &releases[2] };
-            let Some(first) = (if seed % 4 == 3 { Some(last) } else { oldest.as_ref() }) else { continue };
-            let dir = scratch.dir.join(format!("past{seed}"));
-            failures.extend(told(&format!("past {seed}"), past::run(seed, first, last, &dolmen, &dir)));
-            run::remove(&dir)?;
-        }
-    }
-    if wanted("v2") {
-        failures.extend(told("v2", v2::run(&releases[2], &dolmen, &tools, &scratch.dir.join("v2"))));
-    }
-    println!("{} random databases, {} failures", chosen.len(), failures.len());
-    if databases > QUICK && wanted("damage") {
-        // The quick form is part of the workspace's tests.
-        let mut damage = crate::builds::test_of("dolmen-datadir", "--test=integration")?;
-        failures.extend(run::run(damage.arg("damage::").env("DOLMEN_DAMAGE", "full")).err());
-    }
-    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+    tests
 }
 
-/// Counts and prints a result; returns the failure if it is one.
-fn told(what: &str, outcome: Result<String>) -> Option<String> {
-    run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-    let (line, failure) = match outcome {
-        Ok(line) => (line, None),
-        Err(why) => (format!("{what}: {why}"), Some(format!("{what}: {why}"))),
+/// `scenario` takes Dolmen's server and tools, and a folder to create.
+fn test(name: &str, scenario: impl FnOnce(&Path, &Path, &Path) -> Result<String> + Send + 'static) -> Test {
+    Test::measuring(format!("import::{name}"), |server| {
+        go::build(&[GoBinary::Etcdctl, GoBinary::Etcdutl, GoBinary::Etcd37, GoBinary::Etcd36, GoBinary::Randomdb])?;
+        let scratch = Scratch::new("import")?;
+        let [dolmen, tools, dir] = ["etcd", "dolmen", "data"].map(|name| scratch.dir.join(name));
+        run::place(server, &dolmen)?;
+        run::place(server, &tools)?;
+        scenario(&dolmen, &tools, &dir)
+    })
+}
+
+fn database(seed: usize, dolmen: &Path, tools: &Path, dir: &Path) -> Result<String> {
+    let release = &release(seed % RELEASES.len())?;
+    let members = if seed % 4 == 3 { 3 } else { 1 };
+    // Two of three databases per release come from killed members, whose log is ahead of the database.
+    let killed = !(seed / RELEASES.len()).is_multiple_of(3);
+    println!("etcd {}, {members} members", release.name);
+    Case { dir: dir.to_owned(), release, dolmen, tools, seed: seed as u64, members, killed }.run()
+}
+
+fn changed_members(seed: u64, dolmen: &Path, dir: &Path) -> Result<String> {
+    let last = match seed % 3 {
+        2 => Release::build("3.5.37", GoBinary::Etcd35, Some(GoBinary::Etcdutl35))?,
+        _ => release(OLDEST)?,
     };
-    println!("{line}");
-    failure
+    let first = if seed % 4 == 3 { &last } else { &past::etcd34()? };
+    past::run(seed, first, &last, dolmen, dir)
 }
 
 /// A random database to import, restore and export.

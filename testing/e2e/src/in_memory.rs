@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::namespaces;
 use crate::run;
 
 /// It is removed when dropped. A process has one at a time.
@@ -10,7 +11,7 @@ pub struct InMemory(pub PathBuf);
 impl InMemory {
     /// `None` if the machine has no `/dev/shm`.
     pub fn new() -> Option<Self> {
-        let dir = PathBuf::from(format!("/dev/shm/dolmen-e2e-{}", std::process::id()));
+        let dir = PathBuf::from(format!("/dev/shm/dolmen-e2e-{}", namespaces::unique_id()));
         std::fs::create_dir(&dir).ok().map(|()| Self(dir))
     }
 }

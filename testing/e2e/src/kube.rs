@@ -1,4 +1,4 @@
-//! `cargo xtask kube`: the Helm chart, the images and the guides for [`kubeadm`] on real Kubernetes clusters. These run
+//! The suite `kube`: the Helm chart, the images and the guides for [`kubeadm`] on real Kubernetes clusters. These run
 //! in a [`lab`]; most of the chart's scenarios can also use the cluster that `KUBECONFIG` names. Those of [`nodes`] drain,
 //! cut off and lose the nodes under the chart.
 //!
@@ -39,7 +39,7 @@ mod release;
 mod security;
 mod writer;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use self::cluster::{Access, Cluster};
@@ -49,7 +49,9 @@ use self::nodes::Nodes;
 use self::release::Release;
 use crate::draw::Draw;
 use crate::go::GoBinary;
-use crate::run::{self, Arguments, Result};
+use crate::options;
+use crate::run::{self, Result};
+use crate::runner::Test;
 
 /// How long anything may take on a busy cluster.
 const PATIENCE: Duration = Duration::from_secs(240);
@@ -120,94 +122,73 @@ const KUBEADM: &[KubeadmScenario] = &[
     ("kubeadm-return", Server::Dolmen, kubeadm::migration::to_etcd),
 ];
 
-#[derive(Default)]
-struct Options<'a> {
-    only: Vec<&'a str>,
-    image: Option<&'a str>,
-    shell: Option<&'a str>,
-    seaweed: Option<&'a str>,
-    server: Option<PathBuf>,
-    dist: Option<PathBuf>,
-    etcd: Option<PathBuf>,
-    nodes: usize,
-    /// Applies to the scenarios that `only` does not name one by one.
-    draw: Draw,
+/// A cluster takes minutes to start, so the scenarios that share one are the steps of one test.
+pub fn tests() -> [Test; 3] {
+    [
+        Test::new("kube::chart", chart).in_lab(),
+        Test::new("kube::nodes", nodes).in_lab(),
+        Test::new("kube::kubeadm", kubeadm).in_lab(),
+    ]
 }
 
-impl<'a> Options<'a> {
-    fn parse(arguments: &'a [String]) -> Result<Self> {
-        let mut options = Self { nodes: 1, ..Self::default() };
-        let mut arguments = Arguments::new(arguments);
-        while let Some(name) = arguments.next_name() {
-            match name {
-                "--only" => options.only.extend(arguments.value(name)?.split(',')),
-                "--image" => options.image = Some(arguments.value(name)?),
-                "--shell-image" => options.shell = Some(arguments.value(name)?),
-                "--seaweed-image" => options.seaweed = Some(arguments.value(name)?),
-                "--server" => options.server = Some(arguments.parsed(name)?),
-                "--dist" => options.dist = Some(arguments.parsed(name)?),
-                "--etcd" => options.etcd = Some(arguments.parsed(name)?),
-                "--nodes" => options.nodes = arguments.parsed(name)?,
-                "--draw" => options.draw.count = Some(arguments.parsed(name)?),
-                "--seed" => options.draw.seed = arguments.parsed(name)?,
-                other => return Err(format!("unknown argument {other}")),
-            }
-        }
-        if !(1..=9).contains(&options.nodes) {
-            return Err("--nodes takes a number from 1 to 9".into());
-        }
-        Ok(options)
-    }
-
-    /// The names of the scenarios to run. With `--image`, those that need a lab are not offered.
-    fn selection(&self) -> Result<Vec<&'static str>> {
-        let in_lab = self.image.is_none();
-        let chart = CHART.iter().filter(|(_, scenario)| in_lab || !matches!(scenario, Scenario::InLab(_)));
-        let kubeadm = KUBEADM.iter().filter(|_| in_lab).map(|(name, ..)| ["kubeadm", name]);
-        let nodes = NODES.iter().filter(|_| in_lab).map(|(name, _)| ["nodes", name]);
-        let offered: Vec<_> = chart.map(|(name, _)| ["chart", name]).chain(nodes).chain(kubeadm).collect();
-        if self.only.iter().any(|word| !offered.as_flattened().contains(word)) {
-            let names: Vec<_> = offered.iter().map(|[_, name]| *name).collect();
-            return Err(format!("--only takes some of {}", names.join(",")));
-        }
-        let is_wanted = |words: &[&str; 2]| self.only.is_empty() || words.iter().any(|word| self.only.contains(word));
-        let wanted = offered.into_iter().filter(is_wanted).map(|[_, name]| name);
-        let (mut names, others): (Vec<&'static str>, Vec<&'static str>) =
-            wanted.partition(|name| self.only.contains(name));
-        names.extend(self.draw.pick(others, |name| name));
-        Ok(names)
-    }
+fn chart(server: &Path) -> Result {
+    let image: Option<String> = options::IMAGE.get();
+    let offered = CHART.iter().filter(|(_, scenario)| image.is_none() || !matches!(scenario, Scenario::InLab(_)));
+    let selection = select(offered.map(|(name, _)| *name).collect())?;
+    let cluster = match image {
+        Some(image) => given_cluster(&image)?,
+        None => Cluster::create(&product(server)?)?,
+    };
+    conclude(run_chart(&cluster, &selection)?)
 }
 
-/// Runs `cargo xtask kube` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let options = Options::parse(arguments)?;
-    let selection = options.selection()?;
-    let mut outcomes = Vec::new();
-    match (options.image, options.server, options.dist) {
-        (Some(image), None, None) => {
-            if std::env::var_os("KUBECONFIG").is_none_or(|path| path.is_empty()) {
-                return Err("KUBECONFIG is not set: name the file of a cluster for tests, such as one of kind".into());
-            }
-            let cluster = Cluster::new(Access::Kubeconfig, image, options.shell, options.seaweed)?;
-            outcomes = run_chart(&cluster, &selection)?;
-        }
-        (None, Some(server), Some(dist)) => {
-            let product = Product { server, dist };
-            println!("testing {}", product.image()?);
-            if CHART.iter().any(|(name, _)| selection.contains(name)) {
-                outcomes = run_chart(&Cluster::create(&product)?, &selection)?;
-            }
-            outcomes.extend(run_nodes(&product, &selection));
-            if KUBEADM.iter().any(|(name, ..)| selection.contains(name)) {
-                let etcd = options.etcd.map_or_else(|| GoBinary::Etcd36.build(), Ok)?;
-                outcomes.extend(run_kubeadm(&product, &etcd, options.nodes, &selection));
-            }
-        }
-        _ => return Err("give either --server and --dist for a lab, or --image for the cluster of KUBECONFIG".into()),
+fn nodes(server: &Path) -> Result {
+    let selection = select(NODES.iter().map(|(name, _)| *name).collect())?;
+    conclude(run_nodes(&product(server)?, &selection))
+}
+
+fn kubeadm(server: &Path) -> Result {
+    let selection = select(KUBEADM.iter().map(|(name, ..)| *name).collect())?;
+    let nodes = options::NODES.get().unwrap_or(1);
+    if !(1..=9).contains(&nodes) {
+        return Err("--nodes takes a number from 1 to 9".into());
     }
-    let errors: Vec<_> = outcomes.iter().filter_map(|outcome| outcome.clone().err()).collect();
-    run::count((outcomes.len() - errors.len()) as u64, errors.len() as u64);
+    let etcd = options::ETCD.get().map_or_else(|| GoBinary::Etcd36.build(), Ok)?;
+    conclude(run_kubeadm(&product(server)?, &etcd, nodes, &selection))
+}
+
+fn given_cluster(image: &str) -> Result<Cluster> {
+    if std::env::var_os("KUBECONFIG").is_none_or(|path| path.is_empty()) {
+        return Err("KUBECONFIG is not set: name the file of a cluster for tests, such as one of kind".into());
+    }
+    let shell: Option<String> = options::SHELL_IMAGE.get();
+    let seaweed: Option<String> = options::SEAWEED_IMAGE.get();
+    Cluster::new(Access::Kubeconfig, image, shell.as_deref(), seaweed.as_deref())
+}
+
+fn product(server: &Path) -> Result<Product> {
+    let dist = options::DIST.get().ok_or("a lab needs the images of --dist; only kube::chart takes --image")?;
+    let product = Product { server: server.to_owned(), dist };
+    println!("testing {}", product.image()?);
+    Ok(product)
+}
+
+/// The scenarios that `--run` names, and `--sample` further ones. Without both, all.
+fn select(offered: Vec<&'static str>) -> Result<Vec<&'static str>> {
+    let named: String = options::RUN.get().unwrap_or_default();
+    let named: Vec<&str> = named.split_terminator(',').collect();
+    if named.iter().any(|name| !offered.contains(name)) {
+        return Err(format!("--run takes some of {}", offered.join(",")));
+    }
+    let (mut selection, others): (Vec<_>, Vec<_>) = offered.into_iter().partition(|name| named.contains(name));
+    if selection.is_empty() || options::SAMPLE.is_set() {
+        selection.extend(Draw::of_sample().pick(others, |name| name));
+    }
+    Ok(selection)
+}
+
+fn conclude(outcomes: Vec<Result>) -> Result {
+    let errors: Vec<String> = outcomes.into_iter().filter_map(Result::err).collect();
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 

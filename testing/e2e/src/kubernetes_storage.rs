@@ -9,6 +9,7 @@ use dolmen_harness::netns;
 
 use crate::go;
 use crate::run::{self, Result, Scratch};
+use crate::runner::Test;
 
 const MODULE: &str = "k8s.io/apiserver";
 /// The Go module that pins it.
@@ -18,17 +19,15 @@ const PACKAGES: [&str; 2] = ["etcd3", "cacher/delegator"];
 const TEST: &str = "TestCorrectness";
 const LIMIT: Duration = Duration::from_secs(600);
 
-pub fn run(server: &Path) -> Result {
+pub fn tests() -> [Test; 2] {
+    PACKAGES.map(|package| Test::new(format!("kubernetes-storage::{package}"), |server| run(server, package)).alone())
+}
+
+fn run(server: &Path, package: &str) -> Result {
     let scratch = Scratch::new("kubernetes-storage")?;
     run::place(server, &scratch.dir.join("etcd"))?;
     copy_and_patch(&scratch.dir)?;
-    let mut errors = Vec::new();
-    for package in PACKAGES {
-        let outcome = run::stage(package, || test(&scratch, package));
-        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-        errors.extend(outcome.err());
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+    test(&scratch, package)
 }
 
 fn copy_and_patch(dir: &Path) -> Result {

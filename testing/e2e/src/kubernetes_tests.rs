@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::draw::Draw;
 use crate::go::{self, GoBinary};
 use crate::member::free_ports;
+use crate::options;
 use crate::run::{self, Result, Scratch};
 
 const MODULE: &str = "k8s.io/kubernetes";
@@ -47,9 +48,10 @@ struct Package<'a> {
 }
 
 /// Runs all test functions, or those whose names, such as `etcd/TestEtcdStoragePath`, begin with one of the
-/// comma-separated texts in `only`. `draw` applies to each package.
-pub fn run(server: &Path, only: Option<&str>, draw: Draw) -> Result {
-    let only = Vec::from_iter(only.unwrap_or_default().split(','));
+/// comma-separated texts of `--run`. `--sample` applies to each package.
+pub fn run(server: &Path) -> Result {
+    let only: String = options::RUN.get().unwrap_or_default();
+    let only = Vec::from_iter(only.split(','));
     let scratch = Scratch::new("kubernetes-tests")?;
     for (folder, program) in [("dolmen", server), ("control", &GoBinary::Etcd37.build()?)] {
         run::make_dir(&scratch.dir.join(folder))?;
@@ -57,7 +59,8 @@ pub fn run(server: &Path, only: Option<&str>, draw: Draw) -> Result {
     }
     let tree = scratch.dir.join(TREE);
     copy_fixtures(&tree)?;
-    let (before, mut failures) = (run::Tally::now(), Vec::new());
+    let mut has_run = false;
+    let mut failures = Vec::new();
     let is_wanted =
         |name: &&str| only.iter().any(|start| name.starts_with(start) || start.starts_with(&format!("{name}/")));
     for name in PACKAGES.into_iter().filter(is_wanted) {
@@ -67,19 +70,20 @@ pub fn run(server: &Path, only: Option<&str>, draw: Draw) -> Result {
         let listed = run::text(package.command("dolmen")?.arg("-test.list=^Test"))?;
         let mut functions: Vec<&str> = listed.lines().filter(|line| line.starts_with("Test")).collect();
         functions.retain(|function| only.iter().any(|start| format!("{name}/{function}").starts_with(start)));
-        for function in draw.pick(functions, |function| function) {
+        for function in Draw::of_sample().pick(functions, |function| function) {
             let name = format!("{name}/{function}");
+            has_run = true;
             failures.extend(run::stage(&name, || package.judge(&name, function)).err());
         }
     }
-    if run::Tally::now() == before {
+    if !has_run {
         return Err(format!("no test begins with {only:?}: a name looks like etcd/TestEtcdStoragePath"));
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
 }
 
 /// Builds the tests of one of [`PACKAGES`], and returns their path.
-pub fn build(package: &str) -> Result<PathBuf> {
+fn build(package: &str) -> Result<PathBuf> {
     let folder = run::target().join("judges");
     run::make_dir(&folder)?;
     let program = folder.join(format!("kubernetes-{}.test", package.replace('/', "-")));
@@ -131,9 +135,8 @@ impl Package<'_> {
     fn judge(&self, name: &str, function: &str) -> Result {
         let (has_succeeded, output) = self.run("dolmen", function)?;
         if has_succeeded {
-            match output.contains(&format!("--- PASS: {function} ")) {
-                true => run::count(1, 0),
-                false => run::skip(&format!("kubernetes-tests {name}"), "Kubernetes skips it"),
+            if !output.contains(&format!("--- PASS: {function} ")) {
+                run::skip(&format!("kubernetes-tests {name}"), "Kubernetes skips it");
             }
             return Ok(());
         }
@@ -143,7 +146,6 @@ impl Package<'_> {
             run::skip(&format!("kubernetes-tests {name}"), &format!("it fails on etcd too; see {}", log.display()));
             return Ok(());
         }
-        run::count(0, 1);
         Err(format!("etcd does not fail like this; see {}", log.display()))
     }
 }

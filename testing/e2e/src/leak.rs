@@ -1,4 +1,4 @@
-//! `cargo xtask leak`: the live heap of three members stays level over millions of requests, without a restart.
+//! The suite `leak`: the live heap of three members stays level over millions of requests, without a restart.
 //!
 //! Resident memory also has what the allocator keeps for later, so this reads the heap profile. That is sampled, and a
 //! reading varies by some MiB. The lowest of several counts, because a leak raises all of them. Each round ends with the
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use crate::member::Cluster;
 use crate::recovery::client::{Client, items};
-use crate::run::{self, Arguments, Result, Scratch};
-use crate::{builds, go, wait};
+use crate::run::{self, Result, Scratch};
+use crate::{go, runner, wait};
 
 const MEMBERS: usize = 3;
 /// The history and the log reach their limits in the first period.
@@ -43,26 +43,9 @@ const WORKLOADS: [&str; 6] = [
 /// The MiB of each member.
 type Heaps = [f64; MEMBERS];
 
-/// Runs `cargo xtask leak` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let (mut server, mut load) = (None, None);
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
-            "--load" => load = Some(PathBuf::from(arguments.value(name)?)),
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
+pub fn run(server: &Path) -> Result {
     go::check()?;
-    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
-    let load = load.map_or_else(|| builds::program("dolmen-load"), Ok)?;
-    let outcome = check(&server, load);
-    run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-    outcome
-}
-
-fn check(server: &Path, load: PathBuf) -> Result {
+    let load = runner::load_program();
     let scratch = Scratch::new("leak")?;
     let cluster = Cluster::start(server, MEMBERS, &scratch.dir, FLAGS)?;
     let mut test = Test { cluster, load, profiles: scratch.tmp(), first_key: 0, leaks: false };
@@ -140,7 +123,7 @@ impl Test {
 
     /// The total of a member's live heap, and the functions that hold most of it.
     fn profile(&self, member: usize) -> Result<String> {
-        let mut pprof = go::command(&run::root());
+        let mut pprof = Command::new("go");
         pprof.args(["tool", "pprof", "-top", "-nodecount=15", "-show=dolmen_", "-symbolize=none"]);
         pprof.args(["-sample_index=inuse_space", "-unit=B"]).env("PPROF_TMPDIR", &self.profiles);
         run::text(pprof.arg(format!("http://{}/debug/pprof/heap", self.cluster.client(member))))

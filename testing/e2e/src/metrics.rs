@@ -89,7 +89,7 @@ pub fn run(server: &Path) -> Result {
     let theirs = pages(&etcd, &etcdctl, &scratch.dir.join("etcd"))?;
     let ours = pages(server, &etcdctl, &scratch.dir.join("dolmen"))?;
     let (faults, compared) = faults(&theirs, &ours);
-    run::count(compared - faults.len() as u64, faults.len() as u64);
+    println!("{compared} names and values were compared");
     if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }
 }
 

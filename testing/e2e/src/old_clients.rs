@@ -8,6 +8,7 @@ use dolmen_harness::ports;
 use dolmen_harness::process::Process;
 
 use crate::go::{self, GoBinary};
+use crate::namespaces;
 use crate::run::{self, Result, Scratch};
 
 const CLIENTS: [GoBinary; 2] = [GoBinary::Client34, GoBinary::Client350];
@@ -18,7 +19,7 @@ pub fn run(server: &Path) -> Result {
     let dir = scratch.tmp();
     let mut cluster = Cluster::prepare(server, &ports::free_ports(3)?, &dir, &[], None)?;
     // The scratch folder's path may be too long for a socket.
-    let socket = std::env::temp_dir().join(format!("dolmen-old-clients-{}.sock", std::process::id()));
+    let socket = std::env::temp_dir().join(format!("dolmen-old-clients-{}.sock", namespaces::unique_id()));
     let (tcp, unix) = (format!("http://{}", cluster.client(0)), format!("unix://{}", socket.display()));
     cluster.set_flag(0, "--listen-client-urls", &format!("{tcp},{unix}"));
     cluster.restart()?;
@@ -29,11 +30,8 @@ pub fn run(server: &Path) -> Result {
     // The clients retry until it listens.
     let _proxy = Process::spawn(command.args(["--advertise-client-url", &proxy]), &dir.join("proxy.log"))?;
 
-    let outcome = CLIENTS.iter().try_for_each(|client| {
-        let outcome = run::run(Command::new(client.path()).args([&tcp, &unix, &proxy]));
-        run::count(outcome.is_ok().into(), outcome.is_err().into());
-        outcome
-    });
+    let outcome =
+        CLIENTS.iter().try_for_each(|client| run::run(Command::new(client.path()).args([&tcp, &unix, &proxy])));
     let _already_gone = std::fs::remove_file(socket);
     outcome
 }

@@ -26,6 +26,7 @@ use self::world::World;
 use crate::go::{self, GoBinary};
 use crate::import::{self, Release, State};
 use crate::run::{self, Result, Scratch};
+use crate::runner::Test;
 use crate::{first_cluster, wait};
 
 const GUIDE: &str = "docs/guide";
@@ -237,32 +238,19 @@ impl Block {
     }
 }
 
-/// Runs the document once per release of etcd whose data is imported; the quick form omits the oldest.
-///
-/// # Errors
-/// A command failed, a claim of the text is wrong, or a block is unknown.
-pub fn run(server: &Path, quick: bool) -> Result {
-    let blocks = in_step_order(&pages()?)?;
-    go::build(&[GoBinary::Etcdctl, GoBinary::Etcdutl, GoBinary::Etcd37, GoBinary::Etcd36])?;
-    let releases = import::releases(if quick { 2 } else { 3 })?;
-    let mut failures: Vec<String> = first_cluster::run(server).err().into_iter().collect();
-    for release in &releases {
-        let outcome = pass(server, release, &blocks);
-        let failed = outcome.is_err();
-        run::count(u64::from(!failed), u64::from(failed));
-        match outcome {
-            Ok(commands) => {
-                println!(
-                    "from etcd {}: {} blocks, {commands} commands, all as the text says",
-                    release.name,
-                    blocks.len()
-                )
-            }
-            Err(why) => failures.push(format!("from etcd {}: {why}", release.name)),
-        }
-        run::flush();
+/// The guide runs once for each release of etcd that a cluster can come from.
+pub fn tests() -> Vec<Test> {
+    let mut tests = vec![Test::new("operations::first-cluster", first_cluster::run).in_ci()];
+    for (index, (version, ..)) in import::RELEASES.iter().enumerate() {
+        let test = Test::measuring(format!("operations::from-{version}"), move |server| {
+            let blocks = in_step_order(&pages()?)?;
+            go::build(&[GoBinary::Etcdctl, GoBinary::Etcdutl, GoBinary::Etcd37, GoBinary::Etcd36])?;
+            let commands = pass(server, &import::release(index)?, &blocks)?;
+            Ok(format!("{} blocks, {commands} commands, all as the text says", blocks.len()))
+        });
+        tests.push(test.in_ci_if(!version.starts_with("3.5.")));
     }
-    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+    tests
 }
 
 fn pass(server: &Path, release: &Release, blocks: &[Block]) -> Result<usize> {

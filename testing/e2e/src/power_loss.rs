@@ -1,4 +1,4 @@
-//! `cargo xtask power-loss`: three members on real file systems lose power under writes, and keep every acknowledged one.
+//! The suite `power-loss`: three members on real file systems lose power under writes, and keep every acknowledged one.
 //!
 //! Each member has ext4 or XFS in an image file. Shutting such a file system down without flushing its journal discards
 //! all that has not reached the device. Sectors that a drive tears or reorders are left to the simulated disk.
@@ -6,7 +6,8 @@
 mod transfers;
 mod volume;
 
-use std::path::{Path, PathBuf};
+use std::num::NonZeroUsize;
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,8 +20,9 @@ use self::volume::{Shell, Volume};
 use crate::ledger::Ledger;
 use crate::member::{self, Cluster};
 use crate::recovery::client::Client;
-use crate::run::{self, Arguments, Result, Scratch};
-use crate::{builds, mount_namespace, wait};
+use crate::run::{self, Result, Scratch};
+use crate::runner::{self, Test};
+use crate::{options, wait};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Acknowledged writes between two faults.
@@ -30,43 +32,25 @@ const VICTIMS: [&[usize]; 6] = [&[0, 1, 2], &[0], &[1, 2], &[0, 1, 2], &[2], &[0
 /// Small limits, so that snapshots are sent and history is reclaimed.
 const FLAGS: &[&str] = &["--snapshot-count=200", "--snapshot-catchup-entries=50", "--history-max-bytes=4MiB"];
 
-/// Runs `cargo xtask power-loss` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let (mut rounds, mut server) = (24, None);
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--rounds" => rounds = arguments.parsed::<std::num::NonZeroUsize>(name)?.get(),
-            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
-            other => return Err(format!("unknown argument {other}")),
-        }
+pub fn tests() -> [Test; 2] {
+    ["ext4", "xfs"].map(|kind| Test::new(format!("power-loss::{kind}"), |server| run(server, kind)).alone())
+}
+
+fn run(server: &Path, kind: &str) -> Result {
+    if !runner::is_root() || run::text(Command::new("xfs_io").arg("-V")).is_err() {
+        return runner::skip("it needs root, and the package xfsprogs");
     }
-    if !rustix::process::geteuid().is_root() || run::text(Command::new("xfs_io").arg("-V")).is_err() {
-        run::skip("power-loss", "it needs root, and the package xfsprogs");
-        return Ok(());
+    let rounds = options::ROUNDS.get().map_or(24, NonZeroUsize::get);
+    control(server, kind)?;
+    let (mut site, ledger) = (Site::start(server, kind)?, Ledger::default());
+    for victims in VICTIMS.iter().cycle().take(rounds) {
+        site.cut_under_load(victims, &ledger)?;
+        site.check(&ledger)?;
+        println!("members {victims:?} lost power; all have the {} acknowledged writes", ledger.count());
     }
-    // Any mount namespace created meanwhile would keep a copy of a volume, and with it the state of its shutdown.
-    mount_namespace::enter()?;
-    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
-    let mut errors = Vec::new();
-    for kind in ["ext4", "xfs"] {
-        let outcome = run::stage(kind, || {
-            control(&server, kind)?;
-            let (mut site, ledger) = (Site::start(&server, kind)?, Ledger::default());
-            VICTIMS.iter().cycle().take(rounds).try_for_each(|victims| {
-                site.cut_under_load(victims, &ledger)?;
-                site.check(&ledger)?;
-                println!("members {victims:?} lost power; all have the {} acknowledged writes", ledger.count());
-                Result::Ok(())
-            })?;
-            // The rounds leave garbage, which a member without room would reclaim.
-            drop(site);
-            transfers::run(&mut Site::start(&server, kind)?, &Ledger::default(), rounds)
-        });
-        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-        errors.extend(outcome.err());
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+    // The rounds leave garbage, which a member without room would reclaim.
+    drop(site);
+    transfers::run(&mut Site::start(server, kind)?, &Ledger::default(), rounds)
 }
 
 /// Shows that the test can fail: members that do not sync must not pass it.

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use dolmen_harness::netns;
 
-use crate::draw::Draw;
 use crate::go::{self, GoBinary};
 use crate::run::{self, Result, Scratch};
+use crate::runner::{self, Test};
 
 const MODULE: &str = "go.etcd.io/etcd/tests/v3";
 
@@ -175,52 +175,38 @@ fn rounds() -> Vec<Round> {
     rounds
 }
 
-/// Runs every kind of traffic with every fault and setup, or the rounds whose names contain `only`.
-///
+/// Every kind of traffic with every fault and setup.
+pub fn tests() -> impl Iterator<Item = Test> {
+    rounds()
+        .into_iter()
+        .map(|round| Test::new(format!("robustness::{}", round.name), |server| run(server, round)).alone())
+}
+
 /// A round is skipped if it has too little traffic and etcd has too.
-pub fn run(server: &Path, only: Option<&str>, draw: Draw) -> Result {
-    let mut rounds = rounds();
-    rounds.retain(|round| only.is_none_or(|part| round.name.contains(part)));
-    if rounds.is_empty() {
-        return Err("no such round: a name looks like EtcdHighTraffic/ClusterOfSize3/KillFailpoint/mixed".into());
-    }
-    if !rustix::process::geteuid().is_root() {
-        run::skip("robustness", "it needs root");
-        return Ok(());
+fn run(server: &Path, mut round: Round) -> Result {
+    if !runner::is_root() {
+        return Err("it needs root".into());
     }
     let scratch = Scratch::new("robustness")?;
     let suite = build(&scratch.dir)?;
     run::place(server, &scratch.dir.join("etcd-dolmen"))?;
     run::place(&GoBinary::Etcd37.build()?, &scratch.dir.join("etcd-go"))?;
     run::place(&GoBinary::Etcdctl.build()?, &scratch.dir.join("etcdctl"))?;
-    let mut errors = Vec::new();
-    for mut round in draw.pick(rounds, |round| round.name.as_str()) {
-        let name = round.name.clone();
-        let outcome = run::stage(&name, || {
-            let why = match round.run_to_verdict(&suite, &scratch)? {
-                None => {
-                    run::count(1, 0);
-                    return Ok(());
-                }
-                // An illegal history takes longest to check, so it can look like this.
-                Some(Failure::NoVerdict) => "no verdict, even on a short history".to_owned(),
-                Some(Failure::LowTraffic) if round.has_low_traffic_on_etcd(&suite, &scratch)? => {
-                    run::skip(&format!("robustness {}", round.name), "too little traffic, also with etcd");
-                    return Ok(());
-                }
-                Some(Failure::LowTraffic) => "too little traffic, but not with etcd".to_owned(),
-                Some(Failure::Other(why)) => why,
-            };
-            Err(format!("{why}; see {}", round.reports("dolmen").join(LOG).display()))
-        });
-        run::count(0, u64::from(outcome.is_err()));
-        errors.extend(outcome.err());
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+    let why = match round.run_to_verdict(&suite, &scratch)? {
+        None => return Ok(()),
+        // An illegal history takes longest to check, so it can look like this.
+        Some(Failure::NoVerdict) => "no verdict, even on a short history".to_owned(),
+        Some(Failure::LowTraffic) if round.has_low_traffic_on_etcd(&suite, &scratch)? => {
+            return runner::skip("too little traffic, also with etcd");
+        }
+        Some(Failure::LowTraffic) => "too little traffic, but not with etcd".to_owned(),
+        Some(Failure::Other(why)) => why,
+    };
+    Err(format!("{why}; see {}", round.reports("dolmen").join(LOG).display()))
 }
 
 /// Builds the patched suite in `dir`, with the versions that `testing/interop` pins, and returns its path.
-pub fn build(dir: &Path) -> Result<PathBuf> {
+fn build(dir: &Path) -> Result<PathBuf> {
     run::copy_tree(&go::module_dir(MODULE)?, &dir.join("tests"))?;
     let sources = dir.join("tests/robustness");
     for (file, old, new) in PATCHES {

@@ -1,4 +1,4 @@
-//! `cargo xtask salvage`: damages data directories of real members, salvages them, and judges by a client's ledger.
+//! The suite `salvage`: damages data directories of real members, salvages them, and judges by a client's ledger.
 //!
 //! A seed draws one [member](origin) and its [workload](ledger), and then many copies with [damage], which are
 //! [judged](judge). The member's timing is not repeatable, so a failed copy is kept in `target/salvage`.
@@ -11,39 +11,29 @@ mod pages;
 mod snapshot;
 
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use dolmen_env::Rng;
 
 use self::damage::Copy;
 use self::judge::{Judge, Tally};
 use self::origin::{Origin, Program};
-use crate::builds;
-use crate::run::{self, Arguments, Result, Scratch};
+use crate::options;
+use crate::run::{self, Result, Scratch};
 
 /// The number of damaged copies of each member.
 const COPIES: u64 = 25;
 /// The share of the keys that a plain scan of leaves gets right, which salvage must get right too.
 const SHARE_OF_SCAN: f64 = 0.99;
 
-/// Runs `cargo xtask salvage` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let mut directories: u64 = 500;
-    let mut first_seed: u64 = 1;
-    let mut server = None;
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--directories" => directories = arguments.parsed::<NonZeroU64>(name)?.get(),
-            "--seed" => first_seed = arguments.parsed(name)?,
-            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
-    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
+/// All seeds are one test, because the comparison with a plain scan is about their sum.
+pub fn run(server: &Path) -> Result {
+    let usual = if options::QUICK.is_set() { 150 } else { 500 };
+    let directories = options::DIRECTORIES.get().map_or(usual, NonZeroU64::get);
+    let first_seed = options::seed();
     let scratch = Scratch::new("salvage")?;
     let dolmen = scratch.dir.join("dolmen");
-    run::place(&server, &dolmen)?;
+    run::place(server, &dolmen)?;
     let programs = Program::all(&dolmen)?;
     let mut tally = Tally::default();
     let mut errors = Vec::new();
@@ -51,7 +41,6 @@ pub fn run(arguments: &[String]) -> Result {
         let dir = scratch.dir.join(seed.to_string());
         let program = &programs[seed as usize % programs.len()];
         let failures = one_member(seed, program, &dolmen, &dir, &mut tally)?;
-        run::count(u64::from(failures.is_empty()), u64::from(!failures.is_empty()));
         errors.extend(failures);
         remove(&dir)?;
     }

@@ -1,76 +1,59 @@
 //! Runs typical scripts of operators (`testing/interop/scripts`) against three members with client certificates: Dolmen with
 //! its tools, Go etcd with Dolmen's tools, and Go etcd with its own as a control.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use crate::go::{self, GoBinary};
 use crate::member::{self, Cluster};
 use crate::run::{self, Result, Scratch};
+use crate::runner::Test;
 
 /// Time limit; the slowest script takes half a minute.
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// A server with tools, and whether they must also meet the promises that only Dolmen makes.
+/// A server with tools.
+#[derive(Clone, Copy)]
 struct Side {
     name: &'static str,
-    server: PathBuf,
-    etcdctl: PathBuf,
-    etcdutl: PathBuf,
-    ours: bool,
+    has_our_server: bool,
+    /// Ours must also meet the promises that only Dolmen makes.
+    has_our_tools: bool,
 }
 
-/// Runs all scripts, or only the named one, against all combinations; the quick form omits the control.
-pub fn run(dolmen: &Path, quick: bool, only: Option<&str>) -> Result {
-    let etcd = GoBinary::Etcd37.build()?;
-    let ours = |name, server: &Path| Side {
-        name,
-        server: server.to_owned(),
-        etcdctl: dolmen.to_owned(),
-        etcdutl: dolmen.to_owned(),
-        ours: true,
-    };
-    let mut sides = vec![ours("Dolmen", dolmen), ours("Dolmen's tools, Go's server", &etcd)];
-    if !quick {
-        let (etcdctl, etcdutl) = (GoBinary::Etcdctl.build()?, GoBinary::Etcdutl.build()?);
-        sides.push(Side { name: "Go etcd", server: etcd, etcdctl, etcdutl, ours: false });
-    }
-    let mut scripts: Vec<PathBuf> = std::fs::read_dir(run::root().join("testing/interop/scripts"))
-        .map_err(|error| format!("testing/interop/scripts: {error}"))?
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|end| end == "sh"))
-        .filter(|path| only.is_none_or(|part| path.to_string_lossy().contains(part)))
-        .collect();
-    scripts.sort();
-    let certificates = go::module_dir("go.etcd.io/etcd/tests/v3")?.join("fixtures");
-    let mut failures = Vec::new();
-    for side in &sides {
-        for script in &scripts {
-            let name = format!("{} on {}", script.file_stem().unwrap_or_default().to_string_lossy(), side.name);
-            let outcome = one(side, dolmen, script, &certificates);
-            run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-            match outcome {
-                Ok(()) => println!("{name}: ok"),
-                Err(why) => {
-                    println!("{name}: FAILED: {why}");
-                    failures.push(format!("{name}: {why}"));
-                }
-            }
-            run::flush();
+const SIDES: [Side; 3] = [
+    Side { name: "dolmen", has_our_server: true, has_our_tools: true },
+    Side { name: "tools-on-etcd", has_our_server: false, has_our_tools: true },
+    Side { name: "control", has_our_server: false, has_our_tools: false },
+];
+
+pub fn tests() -> Vec<Test> {
+    let entries = run::root().join("testing/interop/scripts").read_dir().expect("the repository has the scripts");
+    let paths = entries.flatten().map(|entry| entry.path());
+    let mut tests = Vec::new();
+    for script in paths.filter(|path| path.extension().is_some_and(|end| end == "sh")) {
+        for side in SIDES {
+            let name = format!("scripts::{}::{}", script.file_stem().unwrap_or_default().display(), side.name);
+            let script = script.clone();
+            tests.push(Test::new(name, move |dolmen| run(side, dolmen, &script)));
         }
     }
-    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+    tests
 }
 
-fn one(side: &Side, dolmen: &Path, script: &Path, certificates: &Path) -> Result {
+fn run(side: Side, dolmen: &Path, script: &Path) -> Result {
+    let certificates = &go::module_dir("go.etcd.io/etcd/tests/v3")?.join("fixtures");
     let scratch = Scratch::new("scripts")?;
     let bin = scratch.dir.join("bin");
     run::make_dir(&bin)?;
-    let names = [("etcd", &side.server), ("etcdctl", &side.etcdctl), ("etcdutl", &side.etcdutl)];
-    for (name, program) in names {
-        run::place(program, &bin.join(name))?;
+    for (name, is_ours, original) in [
+        ("etcd", side.has_our_server, GoBinary::Etcd37),
+        ("etcdctl", side.has_our_tools, GoBinary::Etcdctl),
+        ("etcdutl", side.has_our_tools, GoBinary::Etcdutl),
+    ] {
+        let program = if is_ours { dolmen.to_owned() } else { original.build()? };
+        run::place(&program, &bin.join(name))?;
     }
     // etcd-defrag is in no module that can be pinned, so all sides use ours.
     run::place(dolmen, &bin.join("etcd-defrag"))?;
@@ -92,7 +75,7 @@ fn one(side: &Side, dolmen: &Path, script: &Path, certificates: &Path) -> Result
     for (i, port) in member::free_ports(6)?.iter().enumerate() {
         bash.env(format!("P{}", i + 1), port.to_string());
     }
-    bash.env("DOLMEN", if side.ours { "1" } else { "0" });
+    bash.env("DOLMEN", if side.has_our_tools { "1" } else { "0" });
     let mut said = Vec::new();
     let ended = run::watch(scratch.home(&mut bash), Some(LIMIT), &mut |line| said.push(line.to_owned()))?;
     scratch.sweep();

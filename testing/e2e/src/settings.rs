@@ -1,52 +1,68 @@
-//! `cargo xtask settings`: runs scenarios of the other suites in drawn [settings](Setting).
+//! The suite `settings`: runs scenarios of the other suites in drawn [settings](Setting).
 //!
 //! [`scenarios`] lists them, each with the values that it cannot take. They get their clusters from [`setup`].
 
 mod http;
-mod options;
+mod limits;
 mod past;
 mod scenarios;
 mod setup;
 
 use dolmen_harness::setting::{Setting, Value};
 
-pub use self::options::{Limit, Limits, ONLY_ETCD, Options, SECURED};
+pub use self::limits::{Limit, Limits, ONLY_ETCD, SECURED};
 pub use self::past::PAST_KEYS;
-use self::scenarios::SCENARIOS;
+use self::scenarios::{SCENARIOS, Scenario};
 pub use self::setup::{PASSWORD, Setup};
-use crate::run::{Arguments, Result};
+use crate::go::GoBinary;
+use crate::hostile::{self, World};
+use crate::run::Result;
+use crate::runner::{self, Test};
+use crate::{doctor, options, upgrade};
 
-/// Runs `cargo xtask settings` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let mut options = Options::new("settings");
-    let mut is_cover = false;
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--pairs" => is_cover = true,
-            "--list" => {
-                SCENARIOS.iter().for_each(|scenario| scenario.cannot.print(scenario.name));
-                return Ok(());
-            }
-            _ => options.take(name, &mut arguments)?,
-        }
+pub fn tests() -> impl Iterator<Item = Test> {
+    SCENARIOS.iter().flat_map(|scenario| {
+        let name = scenario.name;
+        let is_alone = name.strip_prefix("doctor-").map_or_else(|| hostile::runs_alone(name), doctor::runs_alone);
+        settings_of(scenario).into_iter().map(move |setting| {
+            test("settings", name, &scenario.cannot, setting, scenario.run).in_ci_if(scenario.quick).alone_if(is_alone)
+        })
+    })
+}
+
+fn settings_of(scenario: &Scenario) -> Vec<Setting> {
+    let mut excluded = scenario.cannot.values();
+    if options::QUICK.is_set() {
+        // Building the previous release takes longer than all quick scenarios.
+        excluded.push(Value::Upgraded);
     }
-    let wanted = options.select(SCENARIOS, |scenario| (scenario.name, scenario.quick))?;
-    let mut runner = options.runner()?;
-    for scenario in wanted {
-        let mut excluded = scenario.cannot.values();
-        if options.quick {
-            // Building the previous release takes longer than all quick scenarios.
-            excluded.push(Value::Upgraded);
-        }
-        let settings = match options.setting {
-            Some(setting) => vec![setting],
-            None if is_cover => Setting::cover(options.seed, scenario.name, &excluded),
-            None => vec![Setting::draw(options.seed, scenario.name, &excluded)],
-        };
-        for setting in settings {
-            runner.run(scenario.name, &scenario.cannot, setting, |world| (scenario.run)(world));
-        }
+    match options::SETTING.get() {
+        Some(setting) => vec![setting],
+        None if options::PAIRS.is_set() => Setting::cover(options::seed(), scenario.name, &excluded),
+        None => vec![Setting::draw(options::seed(), scenario.name, &excluded)],
     }
-    runner.finish()
+}
+
+/// The test of a scenario in one setting. `run` returns its measurements.
+pub fn test(
+    suite: &'static str,
+    name: &'static str,
+    cannot: &'static Limits,
+    setting: Setting,
+    run: impl FnOnce(&World) -> Result<String> + Send + 'static,
+) -> Test {
+    // A comma has a meaning in nextest's filters.
+    let values = setting.to_string().replace(',', "-");
+    Test::measuring(format!("{suite}::{name}::{values}"), move |server| {
+        if let Some(why) = cannot.obstacle(setting) {
+            return runner::skip(why);
+        }
+        if setting.needs_root() && !runner::is_root() {
+            return runner::skip("this setting needs root");
+        }
+        println!("to repeat: cargo xtask scenarios {suite}::{name} --setting {setting}");
+        let etcd = options::ETCD.get().map_or_else(|| GoBinary::Etcd36.build(), Ok)?;
+        let previous = setting.has(Value::Upgraded).then(upgrade::previous_server).transpose()?;
+        run(&World::in_setting(server, name, setting, &etcd, previous.as_deref())?)
+    })
 }

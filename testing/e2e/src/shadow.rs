@@ -16,89 +16,90 @@ use std::time::Duration;
 use dolmen_harness::process::{Process, READY};
 use serde_json::Value;
 
-use crate::go::{self, GoBinary};
+use crate::go::GoBinary;
 use crate::member::Cluster;
 use crate::run::{self, Result, Scratch};
-use crate::wait;
+use crate::runner::{self, Test};
+use crate::{control_plane, import, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 type Scenario = fn(&World) -> Result;
 
-/// Runs the scenarios whose name contains `only`.
-pub fn run(server: &Path, load: Option<&Path>, quick: bool, only: Option<&str>) -> Result {
-    go::build(&[GoBinary::Etcd36, GoBinary::Etcd37])?;
-    let (v35, v36, v37) = (GoBinary::Etcd3516.build()?, GoBinary::Etcd36.path(), GoBinary::Etcd37.path());
-    let needs_v34 = only.map_or(!quick, |only| "client-absence-3.4 client-upgrade-3.4 client-users-3.4".contains(only));
-    let v34 = if needs_v34 { crate::import::etcd34()? } else { PathBuf::new() };
-    let scenarios: [(&str, bool, &Path, Scenario); _] = [
-        ("client-absence-3.4", false, &v34, client::absence),
-        ("client-absence-3.5", false, &v35, client::absence),
-        ("client-absence-3.6", true, &v36, client::absence),
-        ("client-absence-3.7", false, &v37, client::absence),
-        ("client-discovery-3.6", false, &v36, client::discovery::without_flags),
-        ("client-directory-3.6", false, &v36, client::repositories::new_directory),
-        ("client-behind-3.6", false, &v36, client::repositories::behind),
-        ("client-cut-off-3.6", false, &v36, client::repositories::cut_off),
-        ("client-password-3.6", false, &v36, client::changed_password),
-        ("client-relay-3.6", true, &v36, client::relayed_writes),
-        ("client-interrupted-3.7", false, &v37, client::interrupted_copy),
-        ("client-locked-3.6", false, &v36, client::locked_out),
-        ("client-upgrade-3.4", false, &v34, client::during_upgrade),
-        ("client-endpoints-3.7", false, &v37, client::wrong_endpoints),
-        ("client-restored-3.6", false, &v36, client::restored_etcd),
-        ("client-users-3.4", false, &v34, client::users),
-        ("client-users-3.5", false, &v35, client::users),
-        ("client-users-3.6", false, &v36, client::users),
-        ("client-users-3.7", false, &v37, client::users),
-        ("client-kubernetes-3.5", false, &v35, client::kubernetes::through_maintenance),
-        ("client-kubernetes-3.6", false, &v36, client::kubernetes::through_maintenance),
-        ("client-kubernetes-3.7", false, &v37, client::kubernetes::through_maintenance),
-        ("client-stalled-3.5", false, &v35, client::cost::stalled),
-        ("client-stalled-3.7", false, &v37, client::cost::stalled),
-        ("client-replay-3.6", false, &v36, client::cost::replay),
-        ("faults-3.6", true, &v36, faults::leave_etcd_alone),
-        ("faults-3.7", false, &v37, faults::leave_etcd_alone),
-        ("kubernetes", false, &v36, kubernetes::under_load),
-        ("promoted", false, &v37, faults::votes_and_never_leads),
-        ("promoted-leaves", true, &v36, learner::leaves_before_it_stops),
-        ("failed-side", false, &v37, learner::names_the_failed_side),
-        ("wrong-id", false, &v37, members::stops_nobody),
-        ("roles-3.5", false, &v35, members::roles_from_snapshot),
-        ("differences", true, &v37, features::differences),
-        ("problems", false, &v37, features::problems),
-        ("undo-3.5", true, &v35, features::undo_and_backup),
-        ("undo-3.6", false, &v36, features::undo_and_backup),
-        ("undo-3.7", false, &v37, features::undo_and_backup),
-        ("access", true, &v36, access::certificates_and_users),
-        ("refusals", true, &v36, access::refusals),
-        ("unreachable", false, &v36, members::unreachable),
-        ("rollback-disk", true, &v36, rollback::on_a_dedicated_disk),
-        ("rollback-3.6", true, &v36, rollback::to_3_6),
-        ("rollback-3.5", false, &v35, rollback::to_3_5),
-    ];
-    let scratch = Scratch::new("shadow")?;
-    let mut failures = Vec::new();
-    for (name, is_quick, etcd, scenario) in scenarios {
-        if only.map_or(is_quick || !quick, |only| name.contains(only)) {
+/// Builds or fetches a release of etcd.
+type Etcd = fn() -> Result<PathBuf>;
+
+const V34: Etcd = import::etcd34;
+const V35: Etcd = || GoBinary::Etcd3516.build();
+const V36: Etcd = || GoBinary::Etcd36.build();
+const V37: Etcd = || GoBinary::Etcd37.build();
+
+/// The name, whether CI runs it, the release of etcd, and the steps.
+const SCENARIOS: &[(&str, bool, Etcd, Scenario)] = &[
+    ("client-absence-3.4", false, V34, client::absence),
+    ("client-absence-3.5", false, V35, client::absence),
+    ("client-absence-3.6", true, V36, client::absence),
+    ("client-absence-3.7", false, V37, client::absence),
+    ("client-discovery-3.6", false, V36, client::discovery::without_flags),
+    ("client-directory-3.6", false, V36, client::repositories::new_directory),
+    ("client-behind-3.6", false, V36, client::repositories::behind),
+    ("client-cut-off-3.6", false, V36, client::repositories::cut_off),
+    ("client-password-3.6", false, V36, client::changed_password),
+    ("client-relay-3.6", true, V36, client::relayed_writes),
+    ("client-interrupted-3.7", false, V37, client::interrupted_copy),
+    ("client-locked-3.6", false, V36, client::locked_out),
+    ("client-upgrade-3.4", false, V34, client::during_upgrade),
+    ("client-endpoints-3.7", false, V37, client::wrong_endpoints),
+    ("client-restored-3.6", false, V36, client::restored_etcd),
+    ("client-users-3.4", false, V34, client::users),
+    ("client-users-3.5", false, V35, client::users),
+    ("client-users-3.6", false, V36, client::users),
+    ("client-users-3.7", false, V37, client::users),
+    ("client-kubernetes-3.5", false, V35, client::kubernetes::through_maintenance),
+    ("client-kubernetes-3.6", false, V36, client::kubernetes::through_maintenance),
+    ("client-kubernetes-3.7", false, V37, client::kubernetes::through_maintenance),
+    ("client-stalled-3.5", false, V35, client::cost::stalled),
+    ("client-stalled-3.7", false, V37, client::cost::stalled),
+    ("client-replay-3.6", false, V36, client::cost::replay),
+    ("faults-3.6", true, V36, faults::leave_etcd_alone),
+    ("faults-3.7", false, V37, faults::leave_etcd_alone),
+    ("kubernetes", false, V36, kubernetes::under_load),
+    ("promoted", false, V37, faults::votes_and_never_leads),
+    ("promoted-leaves", true, V36, learner::leaves_before_it_stops),
+    ("failed-side", false, V37, learner::names_the_failed_side),
+    ("wrong-id", false, V37, members::stops_nobody),
+    ("roles-3.5", false, V35, members::roles_from_snapshot),
+    ("differences", true, V37, features::differences),
+    ("problems", false, V37, features::problems),
+    ("undo-3.5", true, V35, features::undo_and_backup),
+    ("undo-3.6", false, V36, features::undo_and_backup),
+    ("undo-3.7", false, V37, features::undo_and_backup),
+    ("access", true, V36, access::certificates_and_users),
+    ("refusals", true, V36, access::refusals),
+    ("unreachable", false, V36, members::unreachable),
+    ("rollback-disk", true, V36, rollback::on_a_dedicated_disk),
+    ("rollback-3.6", true, V36, rollback::to_3_6),
+    ("rollback-3.5", false, V35, rollback::to_3_5),
+];
+
+/// Scenarios with these words in their names measure etcd or the shadow under load.
+const MEASURING: [&str; 3] = ["kubernetes", "stalled", "replay"];
+
+pub fn tests() -> impl Iterator<Item = Test> {
+    SCENARIOS.iter().map(|&(name, is_in_ci, etcd, scenario)| {
+        let test = Test::new(format!("shadow::{name}"), move |server| {
             if name.contains("kubernetes")
-                && let Some(why) = crate::control_plane::missing_program()
+                && let Some(why) = control_plane::missing_program()
             {
-                run::skip("a shadow under Kubernetes", &why);
-                continue;
+                return runner::skip(&why);
             }
-            let (load, dir) = (load.map(Path::to_owned), scratch.dir.join(name));
-            let world = World { server: server.to_owned(), load, etcd: etcd.to_owned(), dir };
-            let outcome = run::stage(name, || run::make_dir(&world.dir).and_then(|()| scenario(&world)));
-            run::count(outcome.is_ok().into(), outcome.is_err().into());
-            if outcome.is_ok() && !scratch.keep {
-                // Each leaves hundreds of megabytes. What stays is removed with the scratch folder.
-                let _stays = std::fs::remove_dir_all(&world.dir);
-            }
-            failures.extend(outcome.err());
-        }
-    }
-    ensure(failures.is_empty(), failures.join("\n"))
+            let scratch = Scratch::new("shadow")?;
+            let world = World { server: server.to_owned(), etcd: etcd()?, dir: scratch.dir.join(name) };
+            run::make_dir(&world.dir)?;
+            scenario(&world)
+        });
+        test.in_ci_if(is_in_ci).alone_if(MEASURING.iter().any(|word| name.contains(word)))
+    })
 }
 
 fn ensure(holds: bool, otherwise: impl ToString) -> Result {
@@ -120,8 +121,6 @@ fn refused(outcome: Result<String>, part: &str) -> Result {
 /// The programs and the directory of a scenario.
 struct World {
     server: PathBuf,
-    /// `dolmen-load`; `None`: it is built when it is needed.
-    load: Option<PathBuf>,
     etcd: PathBuf,
     dir: PathBuf,
 }
@@ -131,6 +130,10 @@ impl World {
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.server);
         command.args(line.split_whitespace()).current_dir(&self.dir);
+        // A scenario that has this folder keeps the machine's files there.
+        if self.dir.join("host").is_dir() {
+            command.env("DOLMEN_HOST_ROOT", "host");
+        }
         command
     }
 

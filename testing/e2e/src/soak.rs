@@ -1,4 +1,4 @@
-//! `cargo xtask soak`: three members with TLS, users and backups carry Kubernetes' traffic through repeated faults.
+//! The suite `soak`: three members with TLS, users and backups carry Kubernetes' traffic through repeated faults.
 //!
 //! A round is one run of `dolmen-load replay` with one fault. The replay checks that its watches get each of its
 //! acknowledged writes. It does not reconnect, so it avoids a member that will be killed. A [`Ledger`] writes to all
@@ -8,7 +8,7 @@ mod deployment;
 mod usage;
 
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,10 +18,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use self::deployment::Deployment;
-use crate::builds;
 use crate::ledger::Ledger;
 use crate::recovery::client::Client;
-use crate::run::{self, Arguments, Result};
+use crate::run::{self, Result};
+use crate::{options, runner};
 
 /// The longest time for one pass through [`ROUNDS`].
 const CYCLE_MINUTES: u32 = 10;
@@ -46,31 +46,13 @@ const ROUNDS: [(usize, Fault); 6] = [
     (0, Fault::None),
 ];
 
-/// Runs `cargo xtask soak` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let (mut minutes, mut nodes, mut server, mut load) = (90, 1000, None, None);
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--minutes" => minutes = arguments.parsed::<NonZeroU32>(name)?.get(),
-            "--nodes" => nodes = arguments.parsed(name)?,
-            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
-            "--load" => load = Some(PathBuf::from(arguments.value(name)?)),
-            other => return Err(format!("unknown argument {other}")),
-        }
+pub fn run(server: &Path) -> Result {
+    if !runner::is_root() || run::text(Command::new("strace").arg("-V")).is_err() {
+        return runner::skip("it needs root and strace");
     }
-    if !rustix::process::geteuid().is_root() || run::text(Command::new("strace").arg("-V")).is_err() {
-        run::skip("soak", "it needs root and strace");
-        return Ok(());
-    }
-    let server = server.map_or_else(|| builds::program("dolmen"), Ok)?;
-    let load = load.map_or_else(|| builds::program("dolmen-load"), Ok)?;
-    let outcome = soak(&server, &load, minutes, nodes);
-    run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-    outcome
-}
-
-fn soak(server: &Path, load: &Path, minutes: u32, nodes: u32) -> Result {
+    let minutes = options::MINUTES.get().map_or(90, NonZeroU32::get);
+    let nodes = options::NODES.get().unwrap_or(1000);
+    let load = &runner::load_program();
     let cycles = minutes.div_ceil(CYCLE_MINUTES);
     let replay = Replay { load, nodes, duration: Duration::from_secs(60) * minutes / cycles / ROUNDS.len() as u32 };
     let (mut deployment, mut samples) = (Deployment::start(server)?, Vec::new());

@@ -14,8 +14,9 @@ mod shadow;
 use std::path::PathBuf;
 
 use self::lab::Lab;
-use crate::draw::Draw;
-use crate::run::{self, Arguments, Result, Scratch};
+use crate::options;
+use crate::run::{Result, Scratch};
+use crate::runner::Test;
 
 /// Name, number of machines, and steps.
 type Scenario = (&'static str, usize, fn(&Lab) -> Result);
@@ -50,37 +51,16 @@ const SCENARIOS: &[Scenario] = &[
     ("secured-lost-quorum", 3, secured::lost_quorum),
 ];
 
-/// Runs `cargo xtask systemd`.
-pub fn run(arguments: &[String]) -> Result {
-    let (mut only, mut packages) = (None, run::target().join("dist"));
-    let mut draw = Draw::default();
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--only" => only = Some(arguments.value(name)?),
-            "--packages" => packages = PathBuf::from(arguments.value(name)?),
-            "--draw" => draw.count = Some(arguments.parsed(name)?),
-            "--seed" => draw.seed = arguments.parsed(name)?,
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
-    let chosen: Vec<_> = SCENARIOS.iter().filter(|(name, ..)| only.is_none_or(|only| only == *name)).collect();
-    if chosen.is_empty() {
-        let names: Vec<_> = SCENARIOS.iter().map(|(name, ..)| *name).collect();
-        return Err(format!("--only takes one of {}", names.join(", ")));
-    }
+pub fn tests() -> impl Iterator<Item = Test> {
+    SCENARIOS.iter().map(|scenario| Test::new(format!("systemd::{}", scenario.0), |_| run(scenario)).in_lab())
+}
+
+fn run(&(name, machines, steps): &Scenario) -> Result {
+    let packages: PathBuf = options::DIST.get().ok_or("it needs the packages of --dist")?;
     if !packages.join("SHA256SUMS").exists() {
         return Err(format!("{} has no packages: run `cargo xtask dist --packages`", packages.display()));
     }
     let scratch = Scratch::new("systemd")?;
-    let mut errors = Vec::new();
-    for (name, machines, steps) in draw.pick(chosen, |scenario| scenario.0) {
-        let outcome = run::stage(name, || {
-            let lab = Lab::start(scratch.dir.join(name), *machines, &packages)?;
-            steps(&lab).inspect_err(|_| lab.print_logs())
-        });
-        run::count(u64::from(outcome.is_ok()), u64::from(outcome.is_err()));
-        errors.extend(outcome.err());
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+    let lab = Lab::start(scratch.dir.join(name), machines, &packages)?;
+    steps(&lab).inspect_err(|_| lab.print_logs())
 }

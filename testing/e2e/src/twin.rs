@@ -1,4 +1,4 @@
-//! `cargo xtask twin`: runs the same faults and events on Dolmen and on etcd, and fails where Dolmen is less available.
+//! The suite `twin`: runs the same faults and events on Dolmen and on etcd, and fails where Dolmen is less available.
 //!
 //! | module | job |
 //! |---|---|
@@ -36,44 +36,21 @@ use self::retries::Run;
 use self::site::{SETUP_TIMEOUT, Site};
 use self::verdict::Outcome;
 use crate::go::{self, GoBinary};
-use crate::run::{self, Arguments, Result, Scratch};
-use crate::{builds, mount_namespace};
+use crate::run::{self, Result, Scratch};
+use crate::{options, runner};
 
 const SIDES: [&str; 2] = ["dolmen", "etcd"];
 
-/// Runs `cargo xtask twin` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let (mut server, mut etcd, mut draw, mut seed) = (None, None, None, None);
-    let (mut cells, mut jobs, mut list, mut write_page) = (cell::all(), 6, false, false);
-    let mut arguments = Arguments::new(arguments);
-    while let Some(name) = arguments.next_name() {
-        match name {
-            "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
-            "--etcd" => etcd = Some(PathBuf::from(arguments.value(name)?)),
-            "--only" => cells = cell::select(arguments.value(name)?)?,
-            "--draw" => draw = Some(arguments.parsed::<NonZeroUsize>(name)?.get()),
-            "--seed" => seed = Some(arguments.parsed(name)?),
-            "--jobs" => jobs = arguments.parsed::<NonZeroUsize>(name)?.get(),
-            "--list" => list = true,
-            "--page" => write_page = true,
-            other => return Err(format!("unknown argument {other}")),
-        }
+/// All cells are one test, because they run at the same time with staggered starts, and make one page.
+pub fn run(server: &Path) -> Result {
+    let mut cells = options::RUN.get().map_or_else(|| Ok(cell::all()), |patterns: String| cell::select(&patterns))?;
+    if let Some(count) = options::SAMPLE.get::<NonZeroUsize>() {
+        cells = cell::draw(cells, count.get(), options::seed());
     }
-    match (draw, seed) {
-        (Some(count), Some(seed)) => cells = cell::draw(cells, count, seed),
-        (None, None) => {}
-        _ => return Err("give --draw and --seed together".to_owned()),
+    let jobs = options::JOBS.get().map_or(6, NonZeroUsize::get);
+    if !runner::is_root() {
+        return runner::skip("it needs root");
     }
-    if list {
-        cells.iter().for_each(|cell| println!("{}", cell.name));
-        return Ok(());
-    }
-    if !rustix::process::geteuid().is_root() {
-        run::skip("twin", "it needs root");
-        return Ok(());
-    }
-    // The mounts of an interrupted run would keep the next one from clearing its folders.
-    mount_namespace::enter()?;
     // The relays of all jobs together hold more than the usual 1,024 sockets.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).map_err(|error| error.to_string())?;
@@ -81,8 +58,8 @@ pub fn run(arguments: &[String]) -> Result {
     let scratch = Scratch::new("twin")?;
     // Dolmen's file name selects its command.
     let programs = ["etcd", "go-etcd"].map(|name| scratch.dir.join(name));
-    run::place(&server.map_or_else(|| builds::program("dolmen"), Ok)?, &programs[0])?;
-    run::place(&etcd.map_or_else(|| GoBinary::Etcd37.build(), Ok)?, &programs[1])?;
+    run::place(server, &programs[0])?;
+    run::place(&options::ETCD.get().map_or_else(|| GoBinary::Etcd37.build(), Ok)?, &programs[1])?;
 
     // Mixed, because the cells with relays would overload the machine if they all ran together.
     let cells = cell::draw(cells, usize::MAX, 0);
@@ -93,7 +70,7 @@ pub fn run(arguments: &[String]) -> Result {
         println!("{}/{} {}", ended.fetch_add(1, Ordering::Relaxed) + 1, cells.len(), describe(&outcome));
         outcome
     });
-    if write_page {
+    if options::PAGE.is_set() {
         page::update(&cells, outcomes.iter().flatten(), &programs[1])?;
     }
     conclude(&outcomes)
@@ -106,11 +83,10 @@ fn describe(outcome: &Result<Outcome>) -> String {
 fn conclude(outcomes: &[Result<Outcome>]) -> Result {
     let failures = outcomes.iter().filter(|outcome| !outcome.as_ref().is_ok_and(Outcome::passes));
     let failures: Vec<String> = failures.map(describe).collect();
-    run::count((outcomes.len() - failures.len()) as u64, failures.len() as u64);
     if failures.is_empty() {
         return Ok(());
     }
-    Err(format!("repeat these cells with --only; their logs are in {}\n{}", logs().display(), failures.join("\n")))
+    Err(format!("repeat these cells with --run; their logs are in {}\n{}", logs().display(), failures.join("\n")))
 }
 
 /// The folder that keeps the logs of each cell's latest attempts.

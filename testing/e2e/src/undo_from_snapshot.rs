@@ -5,7 +5,7 @@ mod revisions;
 mod window;
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use base64::Engine;
@@ -18,35 +18,34 @@ use crate::hostile::World;
 use crate::import;
 use crate::member::Cluster;
 use crate::run::{self, Result};
+use crate::runner::Test;
 use crate::settings::PAST_KEYS;
 
 /// They share a cluster of three members, and later ones use what earlier ones have left.
 const IN_ORDER: [fn(&mut Etcd) -> Result; 7] =
     [plain_keys, interrupted, objects, releases, encrypted_release, formats, files];
 
-/// Runs all scenarios on each release, or if `quick` on the newest.
-pub fn run(server: &Path, quick: bool) -> Result {
-    let mut programs = vec![GoBinary::Etcd37.build()?];
-    if !quick {
-        programs.extend([GoBinary::Etcd36.build()?, GoBinary::Etcd35.build()?]);
-        programs.extend(import::etcd34().inspect_err(|why| run::skip("undo on etcd 3.4", why)));
+/// A name, and steps that take a cluster of one member.
+type Scenario = (&'static str, fn(&Etcd) -> Result);
+
+pub fn tests() -> Vec<Test> {
+    let mut tests: Vec<Test> = on_release("3.7", || GoBinary::Etcd37.build()).into_iter().map(Test::in_ci).collect();
+    tests.extend(on_release("3.6", || GoBinary::Etcd36.build()));
+    tests.extend(on_release("3.5", || GoBinary::Etcd35.build()));
+    tests.extend(on_release("3.4", import::etcd34));
+    tests
+}
+
+fn on_release(version: &str, etcd: fn() -> Result<PathBuf>) -> Vec<Test> {
+    let world =
+        move |server: &Path| World::in_setting(server, "undo-from-snapshot", Setting::default(), &etcd()?, None);
+    let mut tests =
+        vec![Test::measuring(format!("undo::snapshots::{version}"), move |server| on_etcd(&world(server)?))];
+    for (name, scenario) in [revisions::SCENARIOS, losses::SCENARIOS, window::SCENARIOS].concat() {
+        let run = move |server: &Path| scenario(&Etcd::start(&world(server)?, "revisions", 1)?);
+        tests.push(Test::new(format!("undo::{name}::{version}"), run));
     }
-    for program in programs {
-        let world = World::in_setting(server, "undo-from-snapshot", Setting::default(), &program, None)?;
-        let record = |outcome: Result| {
-            run::count(outcome.is_ok().into(), outcome.is_err().into());
-            outcome.map_err(|why| format!("{}: {why}", program.display()))
-        };
-        let scenarios = revisions::SCENARIOS.iter().chain(&losses::SCENARIOS).chain(&window::SCENARIOS);
-        for (number, scenario) in scenarios.enumerate() {
-            record(scenario(&Etcd::start(&world, &format!("revisions-{number}"), 1)?))?;
-        }
-        let mut etcd = Etcd::start(&world, "own", 3)?;
-        for scenario in IN_ORDER {
-            record(scenario(&mut etcd))?;
-        }
-    }
-    Ok(())
+    tests
 }
 
 /// Runs the scenarios that share a cluster on etcd, in a setting.
@@ -56,7 +55,7 @@ pub fn on_etcd(world: &World) -> Result<String> {
 
 /// Runs the scenarios of [`revisions`] on etcd, in a setting.
 pub fn from_revisions(world: &World) -> Result<String> {
-    for (number, scenario) in revisions::SCENARIOS.iter().enumerate() {
+    for (number, (_, scenario)) in revisions::SCENARIOS.iter().enumerate() {
         scenario(&Etcd::start(world, &format!("revisions-{number}"), 1)?)?;
     }
     Ok(format!("{} scenarios", revisions::SCENARIOS.len()))

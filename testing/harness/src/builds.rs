@@ -10,65 +10,16 @@ use std::process::Command;
 use crate::run::{self, Result};
 
 /// The packages without a library. Together they turn on every feature that the workspace does.
-const PROGRAMS: &[&str] = &["dolmen", "dolmen-bench", "dolmen-e2e", "dolmen-fuzz", "dolmen-load", "xtask"];
-
-/// The programs that only scenarios and measurements run. The tests of the product compile without them.
-const SCENARIO_PROGRAMS: &[&str] = &["dolmen-bench", "dolmen-e2e", "dolmen-fuzz", "dolmen-load"];
-
-/// Whose tests to build.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Packages {
-    /// All but the programs that scenarios and measurements run.
-    Product,
-    /// Only those programs. They have no other tests than their own unit tests.
-    ScenarioPrograms,
-}
-
-impl Packages {
-    /// The arguments of Cargo that select them. Both selections turn on the same features, through `xtask`.
-    fn selection(self) -> Vec<String> {
-        match self {
-            Self::Product => {
-                let excluded = SCENARIO_PROGRAMS.iter().map(|name| format!("--exclude={name}"));
-                ["--workspace".to_owned()].into_iter().chain(excluded).collect()
-            }
-            Self::ScenarioPrograms => {
-                let programs = PROGRAMS.iter().map(|name| format!("--package={name}"));
-                programs.chain(SCENARIO_PROGRAMS.iter().map(|name| format!("--bin={name}"))).collect()
-            }
-        }
-    }
-}
+const PROGRAMS: &[&str] = &["dolmen", "dolmen-bench", "dolmen-fuzz", "dolmen-load", "xtask"];
 
 /// The example that the Go tests of bbolt files run. Selecting an example also turns on the dev-dependencies' features.
 pub const BOLT: &str = "bolt";
 
-/// `cargo SUBCOMMAND` with the shared settings, for packages that the caller selects.
-///
-/// # Errors
-/// Cargo cannot list the workspace.
-pub fn cargo(subcommand: &str) -> Result<Command> {
-    Ok(run::cargo([subcommand]))
-}
-
-/// `cargo test` for these packages.
-///
-/// # Errors
-/// Like [`cargo`].
-pub fn test(packages: Packages) -> Result<Command> {
-    let mut cargo = cargo("test")?;
-    cargo.arg("--no-fail-fast").args(packages.selection());
-    Ok(cargo)
-}
-
-/// `cargo test` for one test program, on the build of [`test`]. `target` is `--lib`, `--bin=NAME` or `--test=NAME`.
-///
-/// # Errors
-/// Like [`cargo`].
-pub fn test_of(package: &str, target: &str) -> Result<Command> {
-    let mut cargo = cargo("test")?;
+/// `cargo test` for one test program. `target` is `--lib`, `--bin=NAME` or `--test=NAME`.
+pub fn test_of(package: &str, target: &str) -> Command {
+    let mut cargo = run::cargo(["test"]);
     select(&mut cargo, &[package]).arg(target);
-    Ok(cargo)
+    cargo
 }
 
 /// Selects these packages, and those without a library that turn on the features of the whole workspace.
@@ -98,23 +49,13 @@ pub fn copy_dependencies(artifacts: &Path) -> Result {
     Ok(())
 }
 
-/// `cargo nextest run` on the build of [`test`].
-///
-/// # Errors
-/// Like [`cargo`].
-pub fn nextest(packages: Packages) -> Result<Command> {
-    let mut cargo = run::cargo(["nextest", "run", "--no-fail-fast"]);
-    cargo.args(packages.selection());
-    Ok(cargo)
-}
-
 /// Builds programs of the workspace, and [`BOLT`]; [`path`] finds them.
 ///
 /// # Errors
 /// The build fails.
 pub fn programs(names: &[&str]) -> Result {
     let binaries = names.iter().map(|name| format!("--bin={name}"));
-    run::run(cargo("build")?.args(["-q", "--workspace", "--example", BOLT]).args(binaries))
+    run::run(run::cargo(["build", "-q", "--workspace", "--example", BOLT]).args(binaries))
 }
 
 /// Builds one program, and returns its path.
@@ -140,31 +81,21 @@ pub fn release(package: &str) -> Result<PathBuf> {
     Ok(run::target().join("release").join(package))
 }
 
-/// Builds and runs a program that ends with [`run::conclude`], and counts its tests.
-///
-/// # Errors
-/// The build or the program fails.
-pub fn delegate(name: &str, arguments: &[impl AsRef<std::ffi::OsStr>]) -> Result {
-    run::run_to_total(Command::new(program(name)?).args(arguments).current_dir(run::root()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_tests_of_one_crate_compile_no_dependency_again() {
+    fn plain_cargo_test_and_the_tests_of_one_crate_compile_no_dependency_again() {
         let features = |selection: Vec<String>| {
             let mut tree = run::cargo(["tree", "--prefix=none", "--format={p} {f};"]);
             run::text(tree.args(selection)).expect("cargo tree").replace(" (*)", "")
         };
         let all = features(vec!["--workspace".into()]);
-        for selection in
-            [PROGRAMS.iter().map(|name| format!("--package={name}")).collect(), Packages::Product.selection()]
-        {
+        for selection in [PROGRAMS.iter().map(|name| format!("--package={name}")).collect(), Vec::new()] {
             let some = features(selection);
             let other: Vec<&str> = some.lines().filter(|line| !all.contains(line)).collect();
-            assert!(other.is_empty(), "add a dev-dependency to xtask that turns on the missing features of {other:?}");
+            assert!(other.is_empty(), "add a dev-dependency to dolmen that turns on the missing features of {other:?}");
         }
     }
 }

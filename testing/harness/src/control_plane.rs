@@ -33,9 +33,9 @@ pub fn missing_program() -> Option<String> {
 }
 
 /// Whether `helm` is missing, in which case the scenario is reported as skipped.
-pub fn skips_without_helm(scenario: &str) -> bool {
+pub fn skips_without_helm() -> bool {
     let version = run::text(Command::new("helm").arg("version"));
-    version.inspect_err(|_| run::skip(scenario, "helm is missing: conda-forge has kubernetes-helm")).is_err()
+    version.inspect_err(|_| run::skip_test("helm is missing: conda-forge has kubernetes-helm")).is_err()
 }
 
 /// Its processes end when it is dropped.

@@ -1,7 +1,9 @@
-//! Selects some of a suite's tests by a seed: the options `--draw N --seed S`.
+//! Selects some of a suite's tests by a seed: the options `--draw`, `--sample` and `--seed`.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::num::NonZeroUsize;
+
+use crate::options;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Draw {
@@ -11,6 +13,11 @@ pub struct Draw {
 }
 
 impl Draw {
+    /// The draw within one test that the options of this run ask for.
+    pub fn of_sample() -> Self {
+        Self { count: options::SAMPLE.get(), seed: options::seed() }
+    }
+
     /// The drawn tests, in their given order. Their names must differ.
     pub fn pick<T>(self, mut tests: Vec<T>, name: impl Fn(&T) -> &str) -> Vec<T> {
         let mut ranks: Vec<u64> = tests.iter().map(|test| rank(self.seed, name(test))).collect();

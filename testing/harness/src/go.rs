@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::namespaces;
 use crate::run::{self, Result};
 
 const NEEDED: (u32, u32) = (1, 26);
@@ -142,17 +143,23 @@ impl GoBinary {
 
     /// Builds the program, which is quick if nothing has changed, and returns its path.
     ///
+    /// Among the tests of one run of nextest, the first builds it while the others wait. So none replaces a file in use.
+    ///
     /// # Errors
     /// Go is missing, or the build fails.
     pub fn build(self) -> Result<PathBuf> {
         let (_, folder, arguments, package) = self.recipe();
         let path = self.path();
-        if let Some(dir) = path.parent() {
-            run::make_dir(dir)?;
+        let stamp = path.with_added_extension("lock");
+        let _lock = run::lock(&stamp)?;
+        let this_run = std::env::var("NEXTEST_RUN_ID").ok();
+        if this_run == Some(run::read(&stamp)?) {
+            return Ok(path);
         }
         let mut go = command(&run::root().join("testing/interop").join(folder));
         go.args(arguments).arg("-o").arg(&path).arg(package);
         run::run(&mut go)?;
+        run::write(&stamp, &this_run.unwrap_or_default())?;
         Ok(path)
     }
 }
@@ -171,7 +178,7 @@ pub fn build(binaries: &[GoBinary]) -> Result {
 
 /// `go` in a folder, with settings that allow only pinned modules.
 pub fn command(folder: &Path) -> Command {
-    let mut go = Command::new("go");
+    let mut go = namespaces::downloader("go");
     go.current_dir(folder).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly -trimpath -buildvcs=false");
     // Kubernetes 1.38 needs a newer Go, which its `go.mod` pins.
     go.env("GOTOOLCHAIN", "auto");

@@ -7,7 +7,8 @@
 //! | [`control_plane`] | Kubernetes' API server and controllers on such a cluster |
 //! | [`ports`] | free ports |
 //! | [`netns`] | runs a program in its own network namespace |
-//! | [`mount_namespace`] | moves this program into its own mount namespace |
+//! | [`namespaces`] | gives a scenario its own ports, processes and mounts |
+//! | [`options`] | what `cargo xtask scenarios` tells the scenarios |
 //! | [`wait`] | polling with a timeout |
 //! | [`draw`] | selects some of a suite's tests by a seed |
 //! | [`setting`] | draws how a cluster is set up, and what it has been through |
@@ -23,8 +24,9 @@ pub mod control_plane;
 pub mod draw;
 pub mod go;
 pub mod member;
-pub mod mount_namespace;
+pub mod namespaces;
 pub mod netns;
+pub mod options;
 pub mod ports;
 pub mod process;
 pub mod run;

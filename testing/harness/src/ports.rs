@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
+use crate::namespaces;
 use crate::run::Result;
 
 /// The ports are below the system's ephemeral ones, so that no other program is assigned one before the server listens.
@@ -37,7 +38,7 @@ impl Allocator {
                 return Some(port);
             }
             self.blocks_tried += 1;
-            let first = FIRST + ((std::process::id() + self.blocks_tried) % BLOCKS) as u16 * BLOCK_SIZE;
+            let first = FIRST + ((namespaces::unique_id() + self.blocks_tried) % BLOCKS) as u16 * BLOCK_SIZE;
             if let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
                 self.reserved.push_front(socket);
                 self.reserved.truncate(MAX_RESERVED);

@@ -1,6 +1,7 @@
 //! Runs programs: starts them, reads their output, counts their tests, and cleans up after them.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Output, Stdio};
@@ -9,6 +10,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::namespaces;
 
 /// The result of every command; the error is the line to print.
 pub type Result<T = ()> = std::result::Result<T, String>;
@@ -31,7 +34,7 @@ pub fn target() -> PathBuf {
 
 /// A call of the Cargo that runs this program, in the repository.
 pub fn cargo<I: AsRef<OsStr>>(arguments: impl IntoIterator<Item = I>) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut command = namespaces::downloader(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments).current_dir(root()).stdin(Stdio::null());
     // These describe this program. Some build scripts watch them, and would run again after a plain `cargo`.
     let is_own = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
@@ -104,23 +107,22 @@ pub fn count(passed: u64, failed: u64) {
 
 /// Stands between a skipped check and the reason.
 pub const SKIPPED: &str = ": SKIPPED: ";
-const REPEATED: &str = ": REPEATED: ";
+/// Stands between a repeated check and the reason.
+pub const REPEATED: &str = ": REPEATED: ";
 
 static NOTES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// The lines of [`skip`] and [`repeat`] since the last call, from this process and the programs of [`run_to_total`].
+/// The lines of [`skip`] and [`repeat`] since the last call.
 pub fn take_notes() -> Vec<String> {
     std::mem::take(&mut NOTES.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 fn print_and_note(line: &str) {
     println!("{line}");
-    if line.contains(SKIPPED) || line.contains(REPEATED) {
-        NOTES.lock().unwrap_or_else(PoisonError::into_inner).extend(line.lines().next().map(str::to_owned));
-    }
+    NOTES.lock().unwrap_or_else(PoisonError::into_inner).extend(line.lines().next().map(str::to_owned));
 }
 
-/// Reports and counts a check that could not run. `.ci/run` looks up `what` in `.ci/skips.txt`.
+/// Reports and counts a check that could not run. xtask looks up `what` in `.ci/skips.txt`.
 pub fn skip(what: &str, why: &str) {
     print_and_note(&format!("{what}{SKIPPED}{why}"));
     Tally { skipped: 1, ..Tally::default() }.record();
@@ -131,22 +133,7 @@ pub fn repeat(what: &str, why: &str) {
     print_and_note(&format!("{what}{REPEATED}{why}"));
 }
 
-/// Runs a program that ends with [`conclude`], prints its output, and counts its tests.
-///
-/// # Errors
-/// The program cannot be started, or fails.
-pub fn run_to_total(command: &mut Command) -> Result {
-    let mut total = Tally::default();
-    let ended = watch(command, None, &mut |line| {
-        print_and_note(line);
-        // The last such line has the total.
-        total = test_result(line).unwrap_or(total);
-    })?;
-    total.record();
-    ended.ok(command)
-}
-
-/// Ends a program that [`run_to_total`] runs: prints the number of tests, and the error if there is one.
+/// Ends a program: prints the number of tests, and the error if there is one.
 pub fn conclude(name: &str, outcome: Result) -> ExitCode {
     let total @ Tally { passed, failed, skipped } = Tally::now();
     if total != Tally::default() {
@@ -168,8 +155,16 @@ pub fn conclude(name: &str, outcome: Result) -> ExitCode {
 /// # Errors
 /// The program cannot be started, or fails.
 pub fn run(command: &mut Command) -> Result {
+    run_within(command, None)
+}
+
+/// Like [`run`], and kills the program after `limit`.
+///
+/// # Errors
+/// Also if the time is up.
+pub fn run_within(command: &mut Command, limit: Option<Duration>) -> Result {
     let mut results = TestResults::default();
-    let ended = watch(command, None, &mut |line| {
+    let ended = watch(command, limit, &mut |line| {
         println!("{line}");
         results.see(line);
     })?;
@@ -181,21 +176,30 @@ pub fn run(command: &mut Command) -> Result {
 /// a test that has started, and reports it as passed.
 pub const SKIP_MARKER: &str = "SKIPPED TEST: ";
 
+/// Reports that the whole running test cannot run here. It should then return without an error.
+pub fn skip_test(why: &str) {
+    eprintln!("{SKIP_MARKER}{why}");
+}
+
 /// The results in the output of Cargo's test runner.
 #[derive(Default)]
 struct TestResults {
     reported: Tally,
     marked: u64,
+    /// The ignored tests that the stage `go-tests` runs and counts.
+    needing_go: u64,
 }
 
 impl TestResults {
     fn see(&mut self, line: &str) {
         self.reported.add(test_result(line).unwrap_or_default());
-        self.marked += u64::from(line.starts_with(SKIP_MARKER));
+        self.marked += u64::from(line.contains(SKIP_MARKER));
+        self.needing_go += u64::from(line.contains("ignored, needs Go"));
     }
 
     fn tally(&self) -> Tally {
         let Tally { passed, failed, skipped } = self.reported;
+        let skipped = skipped.saturating_sub(self.needing_go);
         Tally { passed: passed.saturating_sub(self.marked), failed, skipped: skipped + self.marked }
     }
 }
@@ -351,7 +355,7 @@ impl Scratch {
     /// # Errors
     /// The folder cannot be created.
     pub fn new(what: &str) -> Result<Self> {
-        let dir = target().join("xtask").join(format!("{what}-{}", std::process::id()));
+        let dir = target().join("xtask").join(format!("{what}-{}", namespaces::unique_id()));
         if dir.exists() {
             remove(&dir)?;
         }
@@ -419,6 +423,16 @@ impl Drop for Scratch {
 /// Sends a signal; false if the process is gone.
 pub fn signal(id: u32, signal: Signal) -> bool {
     Pid::from_raw(id as i32).is_some_and(|pid| kill_process(pid, signal).is_ok())
+}
+
+/// Waits until no other process holds the lock file `path`, and holds it while the returned file is open.
+///
+/// # Errors
+/// The file cannot be created; the error names it.
+pub fn lock(path: &Path) -> Result<File> {
+    make_dir(&path.with_file_name(""))?;
+    let locked = File::options().create(true).append(true).open(path).and_then(|file| file.lock().map(|()| file));
+    locked.map_err(|error| format!("cannot lock {}: {error}", path.display()))
 }
 
 /// Reads a text file.
@@ -544,6 +558,8 @@ mod tests {
         results.see(&format!("{SKIP_MARKER}no IPv6"));
         results.see(line);
         assert_eq!(results.tally(), Tally { passed: 11, failed: 3, skipped: 2 });
+        results.see("test scripts ... ignored, needs Go");
+        assert_eq!(results.tally().skipped, 1);
     }
 
     #[test]

@@ -14,12 +14,12 @@ use self::report::{Check, Report};
 use self::stages::STAGES;
 use crate::plan::{self, Stage};
 use crate::run::{self, Result};
-use crate::{attempts, candidate, dist, nightly};
+use crate::{attempts, candidate, dist, nightly, skips};
 
 /// Runs `cargo xtask gate`. Without names of stages, it succeeds only if the whole gate has passed.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
     let arguments = nightly::take_server(arguments)?;
-    let run_plan = || plan::run("gate", STAGES, &[], |stage| record(stage).ok(), &arguments);
+    let run_plan = || plan::run("gate", STAGES, |stage| record(stage).ok(), &arguments);
     if arguments == ["--list"] {
         return Ok(run_plan());
     }
@@ -106,7 +106,7 @@ fn collect() -> Result<Report> {
     for stage in STAGES {
         checks.push(Check { name: stage.name, what: stage.what, attempts: attempts::read(&record(stage)?)? });
     }
-    let allowed_skips = run::read(&run::root().join(".ci/skips.txt"))?;
+    let allowed_skips = skips::read_list()?;
     Ok(Report { hash: hash()?, commit: commit_of_server()?, seed: seed_of(&hash()?)?, checks, allowed_skips })
 }
 

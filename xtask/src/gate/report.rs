@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::attempts::{Attempt, End};
 use crate::run::{self, Tally};
+use crate::skips;
 
 pub struct Report {
     pub hash: String,
@@ -36,34 +37,18 @@ impl Report {
             if last.commit.ends_with("-dirty") {
                 problems.push(format!("{name}: the sources had uncommitted changes; run this stage again by its name"));
             }
-            let skips: Vec<_> = last.notes.iter().filter_map(|note| note.split_once(run::SKIPPED)).collect();
-            if last.end.as_ref().is_some_and(|end| end.tally.skipped > skips.len() as u64) {
-                problems.push(format!("{name}: checks were skipped without a name"));
-            }
-            for (skip, _) in skips.into_iter().filter(|(skip, _)| !self.allows(skip)) {
-                problems
-                    .push(format!("{name}: .ci/skips.txt does not list {skip:?}; run this stage again by its name"));
+            let skipped = last.end.as_ref().map_or(0, |end| end.tally.skipped);
+            if let Err(why) = skips::judge(&self.allowed_skips, &last.notes, skipped) {
+                problems.push(format!("{name}: {why}; run this stage again by its name"));
             }
         }
         problems
-    }
-
-    fn allows(&self, skip: &str) -> bool {
-        let mut entries = self.allowed_skips.lines().filter_map(|line| line.split_once("  "));
-        entries.any(|(pattern, _)| is_match(pattern, skip))
     }
 
     fn minutes(&self) -> u64 {
         let ends = self.checks.iter().filter_map(|check| check.attempts.last()?.end.as_ref());
         ends.map(|end| end.seconds).sum::<u64>().div_ceil(60)
     }
-}
-
-/// In `pattern`, `*` stands for any text.
-fn is_match(pattern: &str, text: &str) -> bool {
-    let Some((prefix, pattern)) = pattern.split_once('*') else { return pattern == text };
-    let Some(text) = text.strip_prefix(prefix) else { return false };
-    (0..=text.len()).filter_map(|at| text.get(at..)).any(|rest| is_match(pattern, rest))
 }
 
 fn outcome(attempt: &Attempt) -> &'static str {

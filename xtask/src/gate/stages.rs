@@ -10,16 +10,31 @@ use super::{hash, record, release_files, seed_of, server};
 use crate::nightly::{self, e2e};
 use crate::plan::{self, Need, Stage};
 use crate::run::{self, Result};
-use crate::{attempts, chart, console, dist, kube, previous, vm};
-
-/// The one package of Kubernetes' integration tests that the gate builds.
-pub const KUBERNETES_PACKAGE: &str = "apiserver";
+use crate::{attempts, chart, console, dist, kube, previous, scenarios, vm};
 
 /// The stages that install the release files.
 const LABS: [&str; 2] = ["systemd", "kube"];
 
-/// For each cluster of the stage `kube`: how many scenarios to draw, and from which. Those named one by one always run.
-const KUBEADM_LABS: [(usize, &str); 3] = [(3, "chart"), (2, "nodes"), (1, "kubeadm,kubeadm-swap,kubeadm-return")];
+/// The clusters of the stage `kube`, each with its share of the scenarios.
+const KUBEADM_LABS: [&[&str]; 3] = [
+    &["kube::chart", "--sample=3"],
+    &["kube::nodes", "--sample=2"],
+    &["kube::kubeadm", "--sample=1", "--run=kubeadm-swap,kubeadm-return"],
+];
+
+/// The suites of the stage `interop`.
+const INTEROP: &[&str] = &[
+    "client",
+    "old-clients",
+    "files",
+    "shadow",
+    "undo",
+    "differential",
+    "gateway",
+    "certificates",
+    "operations",
+    "metrics",
+];
 
 /// All needs are checked before the first stage, so each is named only once.
 pub const STAGES: &[Stage] = &[
@@ -39,7 +54,7 @@ pub const STAGES: &[Stage] = &[
         name: "upgrade",
         what: "a rolling upgrade under load from the last release, and back",
         needs: &[],
-        run: || e2e(&["upgrade", "--from", previous::RELEASE]),
+        run: || e2e(&["upgrade"]),
     },
     Stage {
         name: "upgrade-etcd",
@@ -57,7 +72,7 @@ pub const STAGES: &[Stage] = &[
         name: "robustness",
         what: "8 rounds of etcd's tests/robustness",
         needs: &[Need::Program("strace", "install the package strace")],
-        run: || drawn(8, &["interop", "--suite=robustness"]),
+        run: || drawn(&["robustness", "--draw=8"]),
     },
     Stage {
         name: "vm",
@@ -69,49 +84,44 @@ pub const STAGES: &[Stage] = &[
         name: "settings",
         what: "faults, backup, restore, rescue, undo and doctor, each in one drawn setting",
         needs: &[],
-        run: || e2e(&["settings", "--seed", &seed()?.to_string(), "--from", previous::RELEASE]),
+        run: || drawn(&["settings"]),
     },
     Stage {
         name: "crash-points",
         what: "an import, export, restore, rescue and join, each killed at 3 drawn calls for each place of the log",
         needs: &[],
-        run: || drawn(3, &["crash-points"]),
+        run: || drawn(&["crash-points", "--sample=3"]),
     },
     Stage {
         name: "age",
         what: "the tenth year of a cluster, on a dynamic build of the same sources, whose clock can be stepped",
         needs: &[Need::Program("cc", "install a C compiler")],
-        run: || crate::e2e(&["age"]),
+        run: || scenarios::run(&["age"]),
     },
     Stage {
         name: "salvage",
         what: "150 damaged directories of etcd 3.4 to 3.7 and Dolmen",
         needs: &[],
-        run: || e2e(&["salvage", "--directories=150", "--seed", &seed()?.to_string()]),
+        run: || drawn(&["salvage", "--directories=150"]),
     },
     Stage {
         name: "twin",
         what: "6 pairs of a fault and an event, beside etcd",
         needs: &[],
-        run: || drawn(6, &["twin"]),
+        run: || drawn(&["twin", "--sample=6"]),
     },
     Stage {
         name: "common",
         what: "5 functions of etcd's tests/common, also on mixed clusters",
         needs: &[],
-        run: || drawn(5, &["interop", "--suite=mixed"]),
+        run: || drawn(&["mixed", "--sample=5"]),
     },
-    Stage {
-        name: "e2e",
-        what: "12 functions of etcd's tests/e2e",
-        needs: &[],
-        run: || drawn(12, &["interop", "--suite=e2e"]),
-    },
+    Stage { name: "e2e", what: "12 functions of etcd's tests/e2e", needs: &[], run: || drawn(&["e2e", "--sample=12"]) },
     Stage {
         name: "kubernetes-tests",
         what: "10 of Kubernetes' integration tests of the API server",
         needs: &[],
-        run: || drawn(10, &["interop", "--suite=kubernetes-tests", &format!("--run={KUBERNETES_PACKAGE}/")]),
+        run: || drawn(&["kubernetes-tests", "--sample=10", "--run=apiserver/"]),
     },
     Stage { name: "systemd", what: "4 scenarios of the manual, with the packages on Debian", needs: &[], run: systemd },
     Stage {
@@ -130,7 +140,7 @@ pub const STAGES: &[Stage] = &[
         name: "import",
         what: "migration from and to etcd's files, in its quick form",
         needs: &[],
-        run: || e2e(&["interop", "--quick", "--suite=import"]),
+        run: || e2e(&["import", "--quick"]),
     },
     Stage {
         name: "soak",
@@ -142,15 +152,10 @@ pub const STAGES: &[Stage] = &[
         name: "interop",
         what: "etcd's clients and files, the same requests to both servers, shadows, undo and the manual",
         needs: &[Need::Go],
-        run: || e2e(&["interop", "--quick"]),
+        run: || e2e(&[INTEROP, &["--ci"]].concat()),
     },
-    Stage {
-        name: "kill9",
-        what: "kill -9 under load",
-        needs: &[],
-        run: || e2e(&["interop", "--quick", "--suite=kill9"]),
-    },
-    Stage { name: "hostile", what: "the quick process scenarios", needs: &[], run: || e2e(&["hostile", "--quick"]) },
+    Stage { name: "kill9", what: "kill -9 under load", needs: &[], run: || e2e(&["kill9", "--quick"]) },
+    Stage { name: "hostile", what: "the quick process scenarios", needs: &[], run: || e2e(&["hostile", "--ci"]) },
     Stage {
         name: "doctor",
         what: "doctor names the cause of each staged fault first",
@@ -161,19 +166,19 @@ pub const STAGES: &[Stage] = &[
         name: "disasters",
         what: "three disasters in a row, with backups on SeaweedFS",
         needs: &[Need::Other(check_seaweed)],
-        run: || e2e(&["recovery", "--only=disasters"]),
+        run: || e2e(&["recovery::disasters"]),
     },
     Stage {
         name: "controllers",
         what: "one scenario under Kubernetes' controllers",
         needs: &[Need::Program("kube-controller-manager", "conda-forge's package kubernetes-server has it")],
-        run: || drawn(1, &["controllers"]),
+        run: || drawn(&["controllers", "--draw=1"]),
     },
     Stage {
         name: "tools-diff",
         what: "the same command lines given to etcd's tools and to Dolmen's",
         needs: &[],
-        run: || crate::e2e(&["tools-diff", "--tools", &server()?.to_string_lossy()]),
+        run: || e2e(&["tools-diff"]),
     },
     Stage {
         name: "console",
@@ -187,10 +192,9 @@ fn seed() -> Result<u64> {
     seed_of(&hash()?)
 }
 
-/// Runs `count` of the tests of a command of `testing/e2e`.
-fn drawn(count: usize, arguments: &[&str]) -> Result {
-    let (count, seed) = (count.to_string(), seed()?.to_string());
-    e2e(&[arguments, &["--draw", count.as_str(), "--seed", seed.as_str()]].concat())
+/// Runs scenarios with the seed of the binary.
+fn drawn(arguments: &[&str]) -> Result {
+    e2e(&[arguments, &["--seed", &seed()?.to_string()]].concat())
 }
 
 fn package() -> Result {
@@ -222,16 +226,14 @@ fn check_xfs() -> Result {
 }
 
 fn systemd() -> Result {
-    let (seed, packages) = (seed()?.to_string(), release_files()?);
-    crate::e2e(&["systemd", "--draw=4", "--seed", &seed, "--packages", &packages.to_string_lossy()])
+    drawn(&["systemd", "--draw=4", "--dist", &release_files()?.to_string_lossy()])
 }
 
 /// The clusters mostly wait for kubelets and controllers, so they run at the same time.
 fn kubeadm_labs() -> Result {
     let files = &release_files()?.to_string_lossy().into_owned();
     std::thread::scope(|scope| {
-        let labs = KUBEADM_LABS
-            .map(|(count, only)| scope.spawn(move || drawn(count, &["kube", "--only", only, "--dist", files])));
+        let labs = KUBEADM_LABS.map(|lab| scope.spawn(move || drawn(&[lab, &["--dist", files]].concat())));
         plan::all(labs.map(|lab| lab.join().expect("the thread only waits")))
     })
 }

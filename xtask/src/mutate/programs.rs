@@ -37,7 +37,7 @@ enum Kind {
 pub fn build(tree: &Tree, package: &str, into: &Path) -> Result<Vec<Program>> {
     let parent = if package == SIMULATOR { "testing/" } else { "crates/" };
     let folder = tree.root().join(package.replace("dolmen-", parent));
-    let mut cargo = tree.cargo("test", &[package])?;
+    let mut cargo = tree.cargo("test", &[package]);
     let output = run::output(cargo.args(["--no-run", "--lib"]).args(runner::programs_of(&folder)))?;
     let messages: Vec<Value> = super::cargo_messages(&output.stdout).collect();
     if !output.status.success() {

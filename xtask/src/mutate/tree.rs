@@ -84,11 +84,11 @@ impl Tree {
     }
 
     /// A Cargo command for these packages of the copy, with the settings and features of the shared build.
-    pub fn cargo(&self, subcommand: &str, packages: &[&str]) -> Result<Command> {
-        let mut cargo = builds::cargo(subcommand)?;
+    pub fn cargo(&self, subcommand: &str, packages: &[&str]) -> Command {
+        let mut cargo = run::cargo([subcommand]);
         builds::select(&mut cargo, packages);
         cargo.args(["--locked", "--message-format=json", "--target-dir=target"]).current_dir(&self.root);
-        Ok(cargo)
+        cargo
     }
 
     fn put(&self, file: &str, bytes: &[u8]) -> Result {

@@ -39,7 +39,7 @@ pub fn unviable(tree: &Tree, mutants: &[&Mutant]) -> Result<BTreeSet<String>> {
 
 /// The compiler's errors in the libraries of these packages.
 fn check(tree: &Tree, packages: &[&str]) -> Result<Vec<Value>> {
-    let mut cargo = tree.cargo("check", packages)?;
+    let mut cargo = tree.cargo("check", packages);
     cargo.args(["--keep-going", "--lib", "--package=dolmen-bolt", "--example", builds::BOLT]);
     let output = run::output(&mut cargo)?;
     let messages = super::cargo_messages(&output.stdout).map(|mut message| message["message"].take());

@@ -59,9 +59,7 @@ impl Release {
     }
 
     fn lock(&self, name: &str) -> Result<File> {
-        let path = self.artifacts().join(name).with_extension("lock");
-        let locked = File::create(&path).and_then(|file| file.lock().map(|()| file));
-        locked.map_err(|error| format!("cannot lock {}: {error}", path.display()))
+        run::lock(&self.artifacts().join(name).with_extension("lock"))
     }
 
     fn unpack(&self, commit: &str) -> Result {

@@ -170,7 +170,7 @@ mod tests {
             parse(&entry.join("\n"), &["doctor"]).is_ok()
         };
         assert!(is_accepted(&[COVERED]));
-        assert!(is_accepted(&[COVERED, "covered by: testing/e2e/src/doctor.rs: run"]));
+        assert!(is_accepted(&[COVERED, "covered by: testing/e2e/src/doctor.rs: run_one"]));
         assert!(!is_accepted(&[]));
         for wrong in [
             "covered by: today's test",

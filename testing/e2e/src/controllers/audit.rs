@@ -66,10 +66,10 @@ fn draw(mut state: u64) -> Vec<Mistake> {
 }
 
 pub fn run(server: &Path, dir: &Path, seed: u64) -> Result {
-    if control_plane::skips_without_helm(NAME) {
+    if control_plane::skips_without_helm() {
         return Ok(());
     }
-    println!("to repeat: cargo xtask controllers --only {NAME} --seed {seed}");
+    println!("to repeat: cargo xtask scenarios controllers::{NAME} --seed {seed}");
     let mistakes = draw(seed);
     run::make_dir(dir)?;
     run::place(server, &dir.join("etcd"))?;

@@ -53,7 +53,7 @@ pub const MISTAKES: &[Mistake] = &[
 
 impl Mistake {
     pub fn run(&self, server: &Path, dir: &Path) -> Result {
-        if self.uses_helm() && control_plane::skips_without_helm(self.name) {
+        if self.uses_helm() && control_plane::skips_without_helm() {
             return Ok(());
         }
         let mut plane = ControlPlane::start(server, dir, self.encrypted, &[])?;

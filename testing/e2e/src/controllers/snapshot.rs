@@ -14,7 +14,7 @@ use crate::wait;
 pub const NAME: &str = "snapshot-on-etcd";
 
 pub fn run(server: &Path, dir: &Path) -> Result {
-    if control_plane::skips_without_helm(NAME) {
+    if control_plane::skips_without_helm() {
         return Ok(());
     }
     run::make_dir(dir)?;

@@ -13,7 +13,7 @@ use crate::wait;
 
 pub struct Operation {
     pub name: &'static str,
-    /// Whether `--quick` includes it.
+    /// Whether CI runs it.
     pub quick: bool,
     pub cannot: Limits,
     pub others: Others,

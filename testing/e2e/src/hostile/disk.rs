@@ -12,6 +12,7 @@ use serde_json::json;
 use super::{Scenario, World};
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::runner;
 use crate::wait;
 
 /// A full disk of a single member.
@@ -136,7 +137,7 @@ impl Drop for Small {
 pub(super) const CANNOT_MOUNT: &str = "cannot mount a file system; run it as root";
 
 fn alone(world: &World) -> Result<String> {
-    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return world.skip(CANNOT_MOUNT) };
+    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return runner::skip(CANNOT_MOUNT) };
     let mut cluster = world.start(1, "m", &[])?;
     let at = cluster.client(0).to_owned();
     world.ctl(&at, &["put", "a", "1"])?;
@@ -160,7 +161,7 @@ fn alone(world: &World) -> Result<String> {
 }
 
 fn exhausted(world: &World) -> Result<String> {
-    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return world.skip(CANNOT_MOUNT) };
+    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return runner::skip(CANNOT_MOUNT) };
     let mut cluster = world.start(1, "m", &["--log-level=info"])?;
     let (at, ballast) = (cluster.client(0).to_owned(), cluster.data(0).join("member/store/spare"));
     let exhaust = |key: &str| {
@@ -192,7 +193,7 @@ fn nearly(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("m");
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &[], None)?;
     let disks = (0..3).map(|member| Small::mount(cluster.data(member))).collect::<Result<Option<Vec<_>>>>()?;
-    let Some(disks) = disks else { return world.skip(CANNOT_MOUNT) };
+    let Some(disks) = disks else { return runner::skip(CANNOT_MOUNT) };
     cluster.restart()?;
     let at = cluster.client(0);
     let accepted = |words: &[&str]| wait::until(THRESHOLD, || world.ctl(at, words).map(drop));
@@ -218,7 +219,7 @@ fn nearly(world: &World) -> Result<String> {
 fn needed(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("m");
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &[], None)?;
-    let Some(small) = Small::mount(cluster.data(2))? else { return world.skip(CANNOT_MOUNT) };
+    let Some(small) = Small::mount(cluster.data(2))? else { return runner::skip(CANNOT_MOUNT) };
     cluster.restart()?;
     lead(world, &cluster)?;
     small.fill()?;
@@ -242,7 +243,7 @@ fn needed(world: &World) -> Result<String> {
 }
 
 fn beside_others(world: &World) -> Result<String> {
-    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return world.skip(CANNOT_MOUNT) };
+    let Some(small) = Small::mount(&world.data_dir("m", 0))? else { return runner::skip(CANNOT_MOUNT) };
     let mut cluster = world.start(3, "m", &["--log-level=warn"])?;
     lead(world, &cluster)?;
     small.fill()?;

@@ -4,27 +4,26 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use dolmen_harness::netns;
-
 use super::disk::{CANNOT_MOUNT, Small, THRESHOLD, VALUES, lead, probe, put};
 use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::runner;
 use crate::{upgrade, wait};
 
 pub const CUT_FOLLOWER: Scenario = Scenario {
     name: "disk-cut-follower",
     threshold: "a follower with a full disk cannot reach the other one: no put is refused, and no alarm is raised",
     quick: true,
-    run: |world| cut_follower(world, &CUT_FOLLOWER, &world.server),
+    run: |world| cut_follower(world, &world.server),
 };
 
 pub const CUT_UNDER_GO: Scenario = Scenario {
     name: "disk-cut-under-go",
     threshold: "the same if the others are Go's etcd 3.6",
     quick: false,
-    run: |world| cut_follower(world, &CUT_UNDER_GO, &GoBinary::Etcd36.build()?),
+    run: |world| cut_follower(world, &GoBinary::Etcd36.build()?),
 };
 
 pub const CUT_UNDER_EARLIER: Scenario = Scenario {
@@ -35,7 +34,7 @@ pub const CUT_UNDER_EARLIER: Scenario = Scenario {
         let program = world.scratch.dir.join("earlier/etcd");
         run::make_dir(&world.scratch.dir.join("earlier"))?;
         run::place(&upgrade::earlier_server(RELEASE_0_4_0)?, &program)?;
-        cut_follower(world, &CUT_UNDER_EARLIER, &program)
+        cut_follower(world, &program)
     },
 };
 
@@ -54,31 +53,11 @@ pub const BESIDE_LAGGING: Scenario = Scenario {
 };
 
 const RELEASE_0_4_0: &str = "d22d094d";
-/// Set in the network namespace of a scenario.
-const INSIDE: &str = "DOLMEN_E2E_DISK_NAMESPACE";
 /// Each member runs in a group of its own, by which the firewall tells who connects.
 const FIRST_GROUP: usize = 61_000;
 /// Long enough for a member to ask the others twice, with a timeout for the one that it cannot reach.
 const OBSERVED_SECONDS: usize = 15;
 const FLAGS: &[&str] = &["--log-level=info"];
-
-/// Runs a scenario in a network namespace. `None` in that namespace.
-fn in_namespace(world: &World, scenario: &Scenario) -> Option<Result<String>> {
-    if std::env::var_os(INSIDE).is_some() {
-        return None;
-    }
-    if !rustix::process::geteuid().is_root() {
-        return Some(world.skip(CANNOT_MOUNT));
-    }
-    let again = || {
-        let mut command = netns::command(std::env::current_exe().map_err(|error| error.to_string())?);
-        command.env(INSIDE, "1").args(["hostile", "--only", scenario.name, "--server"]).arg(&world.server);
-        let said = run::text(&mut command)?;
-        let result = said.lines().find_map(|line| Some(line.split_once(": ok in ")?.1.split_once(": ")?.1));
-        result.map(str::to_owned).ok_or(said.clone())
-    };
-    Some(again())
-}
 
 /// Starts three members, of which member 0 leads, and `full` has a small disk. The others run `others`.
 fn start(world: &World, full: usize, others: &Path) -> Result<(Cluster, Small)> {
@@ -129,9 +108,9 @@ fn keeps_accepting_puts(world: &World, cluster: &Cluster, through: usize) -> Res
     }
 }
 
-fn cut_follower(world: &World, scenario: &Scenario, others: &Path) -> Result<String> {
-    if let Some(result) = in_namespace(world, scenario) {
-        return result;
+fn cut_follower(world: &World, others: &Path) -> Result<String> {
+    if !runner::is_root() {
+        return runner::skip(CANNOT_MOUNT);
     }
     let (cluster, small) = start(world, 2, others)?;
     cut(&cluster, 1, 2)?;
@@ -141,8 +120,8 @@ fn cut_follower(world: &World, scenario: &Scenario, others: &Path) -> Result<Str
 }
 
 fn cut_leader(world: &World) -> Result<String> {
-    if let Some(result) = in_namespace(world, &CUT_LEADER) {
-        return result;
+    if !runner::is_root() {
+        return runner::skip(CANNOT_MOUNT);
     }
     let (cluster, small) = start(world, 0, &world.server)?;
     cut(&cluster, 0, 2)?;
@@ -156,7 +135,7 @@ fn beside_lagging(world: &World) -> Result<String> {
     let mut cluster =
         Cluster::prepare(&world.server, &member::free_ports(9)?, &world.scratch.dir.join("m"), &flags, None)?;
     let (Some(filling), Some(lagging)) = (Small::mount(cluster.data(1))?, Small::mount(cluster.data(2))?) else {
-        return world.skip(CANNOT_MOUNT);
+        return runner::skip(CANNOT_MOUNT);
     };
     cluster.restart()?;
     lead(world, &cluster)?;

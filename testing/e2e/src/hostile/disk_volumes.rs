@@ -7,6 +7,7 @@ use super::disk::{CANNOT_MOUNT, Small, THRESHOLD, VALUES, compact, has_keys, pro
 use super::{Scenario, World};
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::runner;
 use crate::wait;
 
 pub const LOG_VOLUME: Scenario = Scenario {
@@ -73,7 +74,7 @@ fn log_volume(world: &World) -> Result<String> {
         let mut cluster = prepare(world, if is_mounted { "mount" } else { "flag" })?;
         let volume =
             if is_mounted { cluster.data(0).join("member/wal") } else { cluster.data(0).with_file_name("ssd") };
-        let Some(small) = Small::mount(&volume)? else { return world.skip(CANNOT_MOUNT) };
+        let Some(small) = Small::mount(&volume)? else { return runner::skip(CANNOT_MOUNT) };
         let log = if is_mounted { volume } else { volume.join("wal") };
         if !is_mounted {
             cluster.set_flag(0, "--wal-dir", &log.to_string_lossy());
@@ -105,7 +106,7 @@ fn log_volume(world: &World) -> Result<String> {
 
 fn inodes(world: &World) -> Result<String> {
     let mut cluster = prepare(world, "m")?;
-    let Some(_small) = Small::mount(cluster.data(0))? else { return world.skip(CANNOT_MOUNT) };
+    let Some(_small) = Small::mount(cluster.data(0))? else { return runner::skip(CANNOT_MOUNT) };
     cluster.restart()?;
     let at = cluster.client(0);
     make_history(world, at)?;
@@ -121,7 +122,7 @@ fn reserve(world: &World) -> Result<String> {
     let mut cluster = prepare(world, "m")?;
     // The reserve is larger than all that the member could free.
     let Some(small) = Small::mount_image(cluster.data(0), "ext4", 1024, &["-b4096", "-m25"])? else {
-        return world.skip(CANNOT_MOUNT);
+        return runner::skip(CANNOT_MOUNT);
     };
     run::text(Command::new("chmod").arg("711").args(cluster.data(0).ancestors().skip(1).take(2)))?;
     std::os::unix::fs::chown(cluster.data(0), Some(NOBODY), Some(NOBODY)).map_err(|error| error.to_string())?;
@@ -154,7 +155,9 @@ fn reserve(world: &World) -> Result<String> {
 
 fn btrfs(world: &World) -> Result<String> {
     let mut cluster = prepare(world, "m")?;
-    let Some(small) = Small::mount_image(cluster.data(0), "btrfs", 500, &[])? else { return world.skip(CANNOT_MOUNT) };
+    let Some(small) = Small::mount_image(cluster.data(0), "btrfs", 500, &[])? else {
+        return runner::skip(CANNOT_MOUNT);
+    };
     cluster.restart()?;
     let (at, data) = (cluster.client(0).to_owned(), cluster.data(0).to_owned());
     // Space that was reserved for the writes returns once they are on the disk.

@@ -8,6 +8,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::Result;
+use crate::runner;
 
 /// A member with a wrong value in a cluster of Dolmen members.
 pub const SCENARIO: Scenario = Scenario {
@@ -61,7 +62,7 @@ fn run(world: &World, variant: Variant) -> Result<String> {
     }
     cluster.restart()?;
     if variant == Variant::Large {
-        let mut fill = Command::new(world.load()?);
+        let mut fill = Command::new(runner::load_program());
         fill.args(["put", "--clients=4", "--total=10000", "--value-size=100000", "--endpoints", cluster.client(2)]);
         crate::run::output(&mut fill)?;
     }

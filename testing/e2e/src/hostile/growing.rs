@@ -21,7 +21,7 @@ pub const SCENARIO: Scenario =
 pub const INTO_GO: Scenario = Scenario {
     name: "growing-into-go",
     threshold: "the same, where Dolmen's members join one of Go's etcd 3.6",
-    quick: false,
+    quick: true,
     run: |world| run(world, Some(GoBinary::Etcd36.build()?), None),
 };
 

@@ -12,7 +12,9 @@ use super::reads::{self, Figures};
 use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
+use crate::namespaces;
 use crate::run::{self, Result};
+use crate::runner;
 use crate::wait;
 
 /// Disks that hang for writes or reads.
@@ -69,7 +71,7 @@ impl Drop for Disk {
 }
 
 fn run(world: &World) -> Result<String> {
-    let Some(beside) = beside_others(world)? else { return world.skip(CANNOT_MOUNT) };
+    let Some(beside) = beside_others(world)? else { return runner::skip(CANNOT_MOUNT) };
     let alone = alone(world)?;
     let reading = beside_reads(world)?;
     if reading.is_none() {
@@ -92,8 +94,8 @@ fn run(world: &World) -> Result<String> {
 /// Measures gets from etcd without a fault. With one, its gets would not return.
 fn healthy_etcd(world: &World) -> Result<Figures> {
     let cluster = Cluster::start(&GoBinary::Etcd36.build()?, 3, &world.scratch.dir.join("etcd"), &[])?;
-    fill(world, &cluster.endpoints())?;
-    figures(spawn(world, "get", &cluster.endpoints(), &["--rate=200", "--clients=10", "--seconds=8"])?)
+    fill(&cluster.endpoints())?;
+    figures(spawn("get", &cluster.endpoints(), &["--rate=200", "--clients=10", "--seconds=8"])?)
 }
 
 /// Returns the time until another member led, and the latencies of gets from the member with the hanging disk and from
@@ -105,9 +107,8 @@ fn beside_others(world: &World) -> Result<Option<(Duration, Figures, Figures)>> 
     cluster.restart()?;
     lead(world, &cluster)?;
     let others = format!("{},{}", cluster.client(1), cluster.client(2));
-    fill(world, &cluster.endpoints())?;
+    fill(&cluster.endpoints())?;
     let puts = spawn(
-        world,
         "put",
         &cluster.endpoints(),
         &["--conns=3", "--keys=100", "--rate=100", "--clients=10", "--until-closed"],
@@ -124,8 +125,8 @@ fn beside_others(world: &World) -> Result<Option<(Duration, Figures, Figures)>> 
     wait::until(THRESHOLD, another)?;
     let led = waiting.elapsed();
     let seconds = "--seconds=8";
-    let there = spawn(world, "get", cluster.client(0), &["--serializable", "--rate=200", "--clients=10", seconds])?;
-    let elsewhere = figures(spawn(world, "get", &others, &["--rate=200", "--clients=10", seconds])?)?;
+    let there = spawn("get", cluster.client(0), &["--serializable", "--rate=200", "--clients=10", seconds])?;
+    let elsewhere = figures(spawn("get", &others, &["--rate=200", "--clients=10", seconds])?)?;
     let there = figures(there)?;
     match world.ctl(&others, &["member", "drain", "m1"]) {
         Err(why) if why.contains("not safe to stop") => {}
@@ -164,16 +165,12 @@ fn alone(world: &World) -> Result<Figures> {
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(3)?, &dir, &[], None)?;
     let mut disk = Disk::mount(cluster.data(0))?.ok_or("mounted before, and not now")?;
     cluster.restart()?;
-    fill(world, cluster.client(0))?;
+    fill(cluster.client(0))?;
     disk.freeze(true)?;
     // Meanwhile, writes queue up.
-    let put = spawn(world, "put", cluster.client(0), &["--total=100", "--clients=100"])?;
-    let gets = figures(spawn(
-        world,
-        "get",
-        cluster.client(0),
-        &["--serializable", "--rate=200", "--clients=10", "--seconds=5"],
-    )?)?;
+    let put = spawn("put", cluster.client(0), &["--total=100", "--clients=100"])?;
+    let gets =
+        figures(spawn("get", cluster.client(0), &["--serializable", "--rate=200", "--clients=10", "--seconds=5"])?)?;
     disk.freeze(false)?;
     figures(put).map_err(|why| format!("puts that waited for the disk: {why}"))?;
     reports_stall(world, cluster.client(0), &mut disk)?;
@@ -220,7 +217,7 @@ impl Standstill {
     fn begin(member: u32, disk: &Disk) -> Result<Option<Self>> {
         let device = run::text(Command::new("mountpoint").arg("-d").arg(&disk.at))?;
         let device = device.trim();
-        let name = format!("dolmen-standstill-{member}");
+        let name = format!("dolmen-standstill-{}", namespaces::unique_id());
         // For the first and second version of control groups; in the second, the root has to enable the controller.
         let _handed_on = run::write(Path::new("/sys/fs/cgroup/cgroup.subtree_control"), "+io");
         let kinds = [
@@ -268,11 +265,11 @@ fn beside_reads(world: &World) -> Result<Option<Figures>> {
     cluster.restart()?;
     let at = cluster.client(0).to_owned();
     // More than one segment, the first of which contains the first 3,000 keys.
-    figures(spawn(world, "fill", &at, &["--keys=5000", "--value-size=10000", "--clients=2"])?)?;
+    figures(spawn("fill", &at, &["--keys=5000", "--value-size=10000", "--clients=2"])?)?;
     let hot = "--first=10000";
     cluster.stop();
     cluster.restart()?;
-    figures(spawn(world, "fill", &at, &[hot, "--clients=2"])?)?;
+    figures(spawn("fill", &at, &[hot, "--clients=2"])?)?;
     let keys = world.ctl(&at, &["get", "", "--prefix", "--limit=2000", "--keys-only"])?;
     let kept = keys.lines().rfind(|key| !key.is_empty()).ok_or("there are no keys")?;
     leave_memory(&cluster.data(0).join("member/store"))?;
@@ -281,14 +278,14 @@ fn beside_reads(world: &World) -> Result<Option<Figures>> {
 
     // Not the first ones: the beginning of a segment was read when it was opened, and may have stayed in memory.
     let cold = ["--serializable", "--first=1000", "--total=40", "--clients=40", "--conns=40", "--value-size=10000"];
-    let mut cold = spawn(world, "get", &at, &cold)?;
+    let mut cold = spawn("get", &at, &cold)?;
     // A put that keeps such a value can only be applied once the disk has given it.
     let mut keeping = Command::new(&world.etcdctl);
     keeping.arg(format!("--endpoints={at}")).args(["--command-timeout=60s", "put", kept, "--ignore-value"]);
     let keeping = run::spawn(keeping.stdout(Stdio::piped()))?;
     std::thread::sleep(Duration::from_secs(1));
     let gets = ["--serializable", hot, "--rate=200", "--clients=10", "--conns=10", "--seconds=5"];
-    let gets = figures(spawn(world, "get", &at, &gets)?)?;
+    let gets = figures(spawn("get", &at, &gets)?)?;
     let waited = matches!(cold.try_wait(), Ok(None));
     drop(standstill);
     figures(cold).map_err(|why| format!("gets that waited for the disk: {why}"))?;
@@ -311,12 +308,12 @@ fn leave_memory(dir: &Path) -> Result {
     Ok(())
 }
 
-fn fill(world: &World, endpoints: &str) -> Result {
-    figures(spawn(world, "fill", endpoints, &["--clients=2"])?).map(drop)
+fn fill(endpoints: &str) -> Result {
+    figures(spawn("fill", endpoints, &["--clients=2"])?).map(drop)
 }
 
-fn spawn(world: &World, workload: &str, endpoints: &str, flags: &[&str]) -> Result<Child> {
-    let mut command = Command::new(world.load()?);
+fn spawn(workload: &str, endpoints: &str, flags: &[&str]) -> Result<Child> {
+    let mut command = Command::new(runner::load_program());
     command.arg(workload).args(["--endpoints", endpoints]).args(flags);
     run::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()))
 }

@@ -13,6 +13,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::runner;
 use crate::wait;
 
 /// Very large requests alongside ordinary ones.
@@ -241,7 +242,7 @@ impl Stage {
             run::remove(&dir)?;
         }
         let cluster = Cluster::start(server, 3, &dir, &["--quota-backend-bytes=17179869184"])?;
-        Ok(Self { etcdctl: world.etcdctl.clone(), cluster, load: world.load()?, keys })
+        Ok(Self { etcdctl: world.etcdctl.clone(), cluster, load: runner::load_program(), keys })
     }
 
     /// Runs an act while other clients put keys, and measures the effect.

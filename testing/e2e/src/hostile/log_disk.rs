@@ -11,6 +11,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::runner;
 
 pub const MIGRATION: Scenario = Scenario {
     name: "log-disk-migration",
@@ -158,7 +159,7 @@ fn migration(world: &World) -> Result<String> {
     let ways =
         [Way::Flag, Way::Mount("member/wal"), Way::Link("member/wal"), Way::Mount("member"), Way::Link("member")];
     for (number, way) in ways.into_iter().enumerate() {
-        let Some(mut machine) = Machine::new(world, &number.to_string(), way)? else { return world.skip(NEEDS_ROOT) };
+        let Some(mut machine) = Machine::new(world, &number.to_string(), way)? else { return runner::skip(NEEDS_ROOT) };
         there_and_back(&mut machine).map_err(|why| format!("{way:?}: {why}"))?;
     }
     Ok(format!("{} layouts", ways.len()))
@@ -189,7 +190,7 @@ fn repair(world: &World) -> Result<String> {
     let mount = Way::Mount("member/wal");
     let states = [(mount, false), (mount, true), (Way::Link("member/wal"), false), (Way::Link("member"), false)];
     for (number, (way, is_rebooted)) in states.into_iter().enumerate() {
-        let Some(mut machine) = Machine::new(world, &number.to_string(), way)? else { return world.skip(NEEDS_ROOT) };
+        let Some(mut machine) = Machine::new(world, &number.to_string(), way)? else { return runner::skip(NEEDS_ROOT) };
         repair_one(&mut machine, is_rebooted).map_err(|why| format!("{way:?}, rebooted {is_rebooted}: {why}"))?;
     }
     Ok(format!("{} states", states.len()))

@@ -9,6 +9,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster, Restored};
 use crate::run::{self, Result};
+use crate::runner;
 use crate::wait;
 
 pub const REMOVED: Scenario = Scenario {
@@ -161,7 +162,7 @@ fn replaced(world: &World) -> Result<String> {
 
 fn failed(world: &World) -> Result<String> {
     if !rustix::process::geteuid().is_root() {
-        return world.skip("cannot intercept syncs; run it as root");
+        return runner::skip("cannot intercept syncs; run it as root");
     }
     let fault = world.scratch.dir.join("fault");
     let mut cluster =

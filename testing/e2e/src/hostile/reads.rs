@@ -10,6 +10,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::runner;
 
 /// Long reads alongside short requests.
 pub const SCENARIO: Scenario = Scenario {
@@ -38,7 +39,7 @@ fn run(world: &World) -> Result<String> {
 
 /// The p99 of `/livez`, that of gets in milliseconds, and all figures in words.
 fn measure(world: &World, server: &Path, name: &str) -> Result<(Duration, f64, String)> {
-    let load = world.load()?;
+    let load = runner::load_program();
     let dir = world.scratch.dir.join(name);
     let mut cluster = Cluster::prepare(server, &member::free_ports(3)?, &dir, &[], None)?;
     cluster.restart()?;

@@ -12,6 +12,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
+use crate::runner;
 use crate::wait;
 
 /// A member that has fallen far behind a Dolmen leader.
@@ -62,7 +63,7 @@ fn run(world: &World, leader: Option<PathBuf>, receiver: Receiver) -> Result<Str
     let peer = |member: usize| format!("http://127.0.0.1:{}", ports[3 * member + 1]);
     let mut cluster = Cluster::prepare(&world.server, &ports, &world.scratch.dir.join("m"), FLAGS, None)?;
     let data = cluster.data(LEARNER).to_owned();
-    let Some(_small) = Small::mount(&data)? else { return world.skip(CANNOT_MOUNT) };
+    let Some(_small) = Small::mount(&data)? else { return runner::skip(CANNOT_MOUNT) };
     resize(&data, DISK_MIB)?;
     if let Some(program) = leader {
         cluster.set_program_of(LEADER, &program);

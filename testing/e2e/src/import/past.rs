@@ -10,6 +10,7 @@ use dolmen_harness::wait;
 
 use super::{Release, etcdctl};
 use crate::member::{self, free_ports};
+use crate::namespaces;
 use crate::run::{self, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -20,10 +21,11 @@ const ETCD34: &str = "DOLMEN_ETCD34";
 pub fn etcd34() -> Result<Release> {
     let remedy = |why: String| format!("{why}; set {ETCD34} to a folder with etcd and etcdctl 3.4");
     let (given, packages) = (std::env::var_os(ETCD34), run::target().join("judges/etcd-3.4"));
+    let _lock = run::lock(&packages.with_added_extension("lock"))?;
     if given.is_none() && !packages.join("usr/bin/etcd").is_file() {
         run::make_dir(&packages)?;
         let script = r#"apt-get download -qq etcd-server etcd-client; for deb in *.deb; do dpkg -x "$deb" .; done"#;
-        run::text(Command::new("sh").args(["-ec", script]).current_dir(&packages)).map_err(remedy)?;
+        run::text(namespaces::downloader("sh").args(["-ec", script]).current_dir(&packages)).map_err(remedy)?;
     }
     let dir = given.map_or(packages.join("usr/bin"), Into::into);
     if !run::text(Command::new(dir.join("etcd")).arg("--version")).map_err(remedy)?.contains("Version: 3.4.") {

@@ -9,7 +9,7 @@ use crate::{doctor, recovery, undo_from_snapshot};
 
 pub struct Scenario {
     pub name: &'static str,
-    /// Whether `--quick` includes it.
+    /// Whether CI runs it.
     pub quick: bool,
     pub cannot: Limits,
     /// Returns the measurements in one line.

@@ -29,7 +29,7 @@ impl World {
         etcd: &Path,
         previous: Option<&Path>,
     ) -> Result<Self> {
-        let mut world = Self::new(server, name, true, None)?;
+        let mut world = Self::new(server, name, true)?;
         run::place(server, &world.dolmen())?;
         for (program, copy) in [(Some(etcd), world.go_etcd()), (previous, world.previous_release())] {
             run::make_dir(&copy.with_file_name(""))?;

@@ -163,7 +163,7 @@ pub fn interrupted_copy(world: &World) -> Result {
     for gaps in 0..2 {
         world.ctl(&endpoint, "put vanishes 1")?;
         let before = revision(world, &endpoint)?.as_f64().ok_or("no revision")?;
-        cost::load(&cost::load_program(world)?, &fill)?;
+        cost::load(&crate::runner::load_program(), &fill)?;
         compact(world, &endpoint)?;
         let (mut process, mut reached) = (shadow.spawn()?, 0.0);
         process.wait_until(TIMEOUT, || {
@@ -351,7 +351,7 @@ pub fn during_upgrade(world: &World) -> Result {
     let (old, upgraded) = (etcd.client(1).to_owned(), etcd.client(0).to_owned());
     wait::until(TIMEOUT, || contains(&member::get(&upgraded, "/version").unwrap_or_default(), "\"3.4.0"))?;
     etcd.stop_one(0);
-    etcd.set_program_of(0, &crate::go::GoBinary::Etcd3516.path());
+    etcd.set_program_of(0, &crate::go::GoBinary::Etcd3516.build()?);
     etcd.restart()?;
     world.ctl(&old, "user add root:pw")?;
     let shadow = shadow(world, &upgraded, "");

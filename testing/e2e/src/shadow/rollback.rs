@@ -77,7 +77,7 @@ pub fn to_3_5(world: &World) -> Result {
     rollout.check()?;
     (0..3).try_for_each(|member| rollout.replace(member, &world.server, false))?;
     rollout.wait_for_storage("3.7")?;
-    rollout.downgrade("3.6", &GoBinary::Etcd36.path(), true)?;
+    rollout.downgrade("3.6", &GoBinary::Etcd36.build()?, true)?;
     rollout.downgrade("3.5", &world.etcd, false)
 }
 

@@ -1,9 +1,9 @@
-//! `cargo xtask tools-diff`: runs the same command lines with Go's tools and ours, and compares the results.
+//! The suite `tools-diff`: runs the same command lines with Go's tools and ours, and compares the results.
 //!
 //! A scenario is a list of command lines and the servers they need. It runs twice from a fresh start on the same ports,
 //! first with the tools of etcd 3.7.5 (and etcd-defrag 0.42), then with Dolmen's; the servers are Go etcd 3.7.5 both
 //! times. Because names, ports and the order of lines are the same, so are member ids, revisions and hashes; what
-//! varies between runs (times, lease ids, file sizes) is masked, see [`mask`]. `--self` uses Go's tools on both sides,
+//! varies between runs (times, lease ids, file sizes) is masked, see [`mask`]. `--control` uses Go's tools on both sides,
 //! to prove that the masks are sufficient.
 //!
 //! The comparison includes all of stdout, the exit code, and the lines of stderr that begin with `Error:`; in scenarios
@@ -33,51 +33,17 @@ mod utl;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-use crate::builds;
 use crate::go::{self, GoBinary};
+use crate::options;
 use crate::run::{self, Result};
+use crate::runner::{self, Test};
 
 use line::{Line, Scenario, Tool};
 use play::{Outcome, Tools};
-
-/// Number of concurrent scenarios, which mostly wait for servers and processes.
-const AT_ONCE: usize = 3;
-
-struct Options {
-    only: String,
-    list: bool,
-    /// Use Go's tools on both sides.
-    control: bool,
-    verbose: bool,
-    tools: Option<PathBuf>,
-    judges: Option<PathBuf>,
-    defrag: Option<PathBuf>,
-}
-
-fn options(arguments: &[String]) -> Result<Options> {
-    let (only, list, control, verbose) = (String::new(), false, false, false);
-    let mut options = Options { only, list, control, verbose, tools: None, judges: None, defrag: None };
-    let mut rest = arguments.iter();
-    while let Some(name) = rest.next() {
-        let mut value = || rest.next().cloned().ok_or_else(|| format!("{name} needs a value"));
-        match name.as_str() {
-            "--only" => options.only = value()?,
-            "--tools" => options.tools = Some(PathBuf::from(value()?)),
-            "--judges" => options.judges = Some(PathBuf::from(value()?)),
-            "--defrag" => options.defrag = Some(PathBuf::from(value()?)),
-            "--list" => options.list = true,
-            "--self" => options.control = true,
-            "--verbose" => options.verbose = true,
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
-    Ok(options)
-}
 
 fn scenarios() -> Vec<Scenario> {
     let mut all = offline::scenarios();
@@ -93,7 +59,7 @@ fn scenarios() -> Vec<Scenario> {
     all
 }
 
-/// The results of all lines.
+/// The results of a scenario's lines.
 #[derive(Default)]
 struct Tally {
     lines: usize,
@@ -112,92 +78,47 @@ fn obey_interrupts() -> Result {
     done.map(|_| ()).map_err(|error| format!("SIGINT: {error}"))
 }
 
-/// Runs `cargo xtask tools-diff` with the given arguments.
-pub fn run(arguments: &[String]) -> Result {
-    let options = options(arguments)?;
+pub fn tests() -> impl Iterator<Item = Test> {
+    scenarios().into_iter().map(|scenario| {
+        let name = format!("tools-diff::{}", scenario.name.replace(',', "").replace(' ', "-"));
+        Test::measuring(name, move |dolmen| compare(&scenario, dolmen)).in_ci()
+    })
+}
+
+fn compare(scenario: &Scenario, dolmen: &Path) -> Result<String> {
     obey_interrupts()?;
-    let mut chosen = scenarios();
-    chosen.retain(|scenario| scenario.lines.iter().any(|line| wanted(&options, scenario, line)));
-    if options.list {
-        for scenario in &chosen {
-            for line in scenario.lines.iter().filter(|line| wanted(&options, scenario, line)) {
-                println!("{}", label(scenario, line));
-            }
-        }
-        return Ok(());
+    let (go, ours) = tools(dolmen)?;
+    let Tally { lines, equal, kept, not_compared, faults } =
+        judge(scenario, &play::play(scenario, &go)?, &play::play(scenario, &ours)?);
+    if lines == 0 {
+        return runner::skip("no command line has a program to compare with; see --defrag");
     }
-    let (go, ours) = tools(&options)?;
-    let begin = Instant::now();
-    // The long ones first.
-    chosen.sort_by_key(|scenario| std::cmp::Reverse(scenario.lines.len() + 20 * scenario.members));
-    let next = AtomicUsize::new(0);
-    let tally = Mutex::new(Tally::default());
-    std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
-            scope.spawn(|| {
-                while let Some(scenario) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let before = Instant::now();
-                    let played = play::play(scenario, &go).and_then(|first| Ok((first, play::play(scenario, &ours)?)));
-                    let mut tally = tally.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-                    match played {
-                        Ok((first, second)) => judge(&options, scenario, &first, &second, &mut tally),
-                        Err(why) => tally.faults.push(format!("{}: {why}", scenario.name)),
-                    }
-                    println!("{}: {:.1} s", scenario.name, before.elapsed().as_secs_f64());
-                    run::flush();
-                }
-            });
-        }
-    });
-    let tally = tally.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
-    for fault in &tally.faults {
-        println!("\n{fault}");
-    }
-    let Tally { lines, equal, kept, not_compared, faults } = &tally;
-    run::count((equal + kept) as u64, faults.len() as u64);
     for (tool, count) in not_compared {
-        run::skip(tool, &format!("{count} command lines have no program to compare with; see --defrag and --tools"));
+        run::skip(tool, &format!("{count} command lines have no program to compare with; see --defrag"));
     }
-    println!(
-        "tools-diff: {lines} command lines, {equal} equal, {kept} kept on purpose, {} unlisted, in {:.0} s",
-        faults.len(),
-        begin.elapsed().as_secs_f64()
-    );
-    if faults.is_empty() { Ok(()) } else { Err(format!("{} unlisted differences, shown above", faults.len())) }
+    if !faults.is_empty() {
+        return Err(format!("{} unlisted differences:\n{}", faults.len(), faults.join("\n")));
+    }
+    Ok(format!("{lines} command lines, {equal} equal, {kept} kept on purpose"))
 }
 
 fn label(scenario: &Scenario, line: &Line) -> String {
     format!("{}: {}", scenario.name, line.shown())
 }
 
-fn wanted(options: &Options, scenario: &Scenario, line: &Line) -> bool {
-    label(scenario, line).contains(&options.only)
-}
-
 /// The tools of both sides.
-fn tools(options: &Options) -> Result<(Tools, Tools)> {
-    let judge = |judge: GoBinary| match &options.judges {
-        Some(dir) => Ok(dir.join(judge.path().file_name().unwrap_or_default())),
-        None => judge.build(),
-    };
-    if options.judges.is_none() {
-        go::check()?;
-    }
+fn tools(dolmen: &Path) -> Result<(Tools, Tools)> {
     let known = run::target().join("judges/etcd-defrag");
-    let defrag = options.defrag.clone().or_else(|| known.is_file().then_some(known));
-    let [etcd, etcdctl, etcdutl] = [judge(GoBinary::Etcd37)?, judge(GoBinary::Etcdctl)?, judge(GoBinary::Etcdutl)?];
+    let defrag = options::DEFRAG.get().or_else(|| known.is_file().then_some(known));
+    let [etcd, etcdctl, etcdutl] = [GoBinary::Etcd37.build()?, GoBinary::Etcdctl.build()?, GoBinary::Etcdutl.build()?];
     let certificates = go::module_dir("go.etcd.io/etcd/tests/v3")?.join("fixtures");
     let go = Tools { side: "Go", etcd, etcdctl, etcdutl, defrag, certificates, judges: None };
-    if options.control {
+    if options::CONTROL.is_set() {
         let again = Tools { side: "Go again", judges: None, ..go.clone() };
         return Ok((go, again));
     }
-    let dolmen = match &options.tools {
-        Some(path) => path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))?,
-        None => builds::program("dolmen")?,
-    };
     // A folder contains a program per tool, possibly not for all.
-    let program = |tool: Tool| if dolmen.is_dir() { dolmen.join(tool.name()) } else { dolmen.clone() };
+    let program = |tool: Tool| if dolmen.is_dir() { dolmen.join(tool.name()) } else { dolmen.to_owned() };
     let ours = Tools {
         side: "ours",
         etcdctl: program(Tool::Ctl),
@@ -211,22 +132,20 @@ fn tools(options: &Options) -> Result<(Tools, Tools)> {
 }
 
 /// Compares the results of both sides for the lines of a scenario.
-fn judge(options: &Options, scenario: &Scenario, go: &[Outcome], ours: &[Outcome], tally: &mut Tally) {
+fn judge(scenario: &Scenario, go: &[Outcome], ours: &[Outcome]) -> Tally {
+    let mut tally = Tally::default();
     for ((line, go), ours) in scenario.lines.iter().zip(go).zip(ours).filter(|((line, _), _)| line.compared) {
-        if !wanted(options, scenario, line) {
-            continue;
-        }
         if go.absent || ours.absent {
             *tally.not_compared.entry(line.tool.name()).or_default() += 1;
             continue;
         }
         tally.lines += 1;
-        if options.verbose {
+        if options::VERBOSE.is_set() {
             println!("{}\n{}", label(scenario, line), go.shown());
         }
         match (go == ours, line.reason) {
             (true, None) => tally.equal += 1,
-            (true, Some(_)) if options.control => tally.kept += 1,
+            (true, Some(_)) if options::CONTROL.is_set() => tally.kept += 1,
             (false, Some(_)) => tally.kept += 1,
             (true, Some(reason)) => {
                 tally.faults.push(format!("{}\n  is kept on purpose ({reason}), and equal", label(scenario, line)));
@@ -236,6 +155,7 @@ fn judge(options: &Options, scenario: &Scenario, go: &[Outcome], ours: &[Outcome
             }
         }
     }
+    tally
 }
 
 /// Shows the results of both sides where they differ.

@@ -165,7 +165,7 @@ pub fn all() -> Vec<Cell> {
 pub fn select(patterns: &str) -> Result<Vec<Cell>> {
     let mut cells = all();
     if let Some(unknown) = patterns.split(',').find(|pattern| !cells.iter().any(|cell| cell.matches(pattern))) {
-        return Err(format!("no cell matches {unknown:?}; --list names them"));
+        return Err(format!("no cell matches {unknown:?}; docs/internals/twin.md names them"));
     }
     cells.retain(|cell| patterns.split(',').any(|pattern| cell.matches(pattern)));
     Ok(cells)

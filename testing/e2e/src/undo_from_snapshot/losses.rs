@@ -4,21 +4,21 @@ use std::fs::File;
 
 use serde_json::json;
 
-use super::{Etcd, first_json};
+use super::{Etcd, Scenario, first_json};
 use crate::run::Result;
 
 /// Each gets a new cluster.
-pub const SCENARIOS: [fn(&Etcd) -> Result; 10] = [
-    encrypted_dependents,
-    own_versions,
-    same_run,
-    objects_of_a_crd,
-    needs_of_a_workload,
-    dependents,
-    versions,
-    stuck_namespace,
-    cut_off,
-    offline,
+pub const SCENARIOS: &[Scenario] = &[
+    ("encrypted-dependents", encrypted_dependents),
+    ("own-versions", own_versions),
+    ("same-run", same_run),
+    ("objects-of-a-crd", objects_of_a_crd),
+    ("needs-of-a-workload", needs_of_a_workload),
+    ("dependents", dependents),
+    ("versions", versions),
+    ("stuck-namespace", stuck_namespace),
+    ("cut-off", cut_off),
+    ("offline", offline),
 ];
 
 /// A deletion has the last value of each key. A revision names those that it has not.

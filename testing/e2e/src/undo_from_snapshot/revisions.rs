@@ -2,24 +2,24 @@
 
 use serde_json::{Value, json};
 
-use super::{Etcd, first_json};
+use super::{Etcd, Scenario, first_json};
 use crate::run::Result;
 
 /// Each gets a new cluster.
-pub const SCENARIOS: [fn(&Etcd) -> Result; 13] = [
-    one_request,
-    several_requests,
-    overwritten,
-    namespace,
-    crd_and_release,
-    far_back,
-    limited_user,
-    claim,
-    together,
-    marked_objects,
-    volumes,
-    replaced_secret,
-    large_revisions,
+pub const SCENARIOS: &[Scenario] = &[
+    ("one-request", one_request),
+    ("several-requests", several_requests),
+    ("overwritten", overwritten),
+    ("namespace", namespace),
+    ("crd-and-release", crd_and_release),
+    ("far-back", far_back),
+    ("limited-user", limited_user),
+    ("claim", claim),
+    ("together", together),
+    ("marked-objects", marked_objects),
+    ("volumes", volumes),
+    ("replaced-secret", replaced_secret),
+    ("large-revisions", large_revisions),
 ];
 
 impl Etcd<'_> {

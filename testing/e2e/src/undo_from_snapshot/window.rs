@@ -1,10 +1,10 @@
 //! Undo on a busy etcd, where the revisions that it needs are older than those that it watches.
 
-use super::Etcd;
+use super::{Etcd, Scenario};
 use crate::run::Result;
 
 /// Each gets a new cluster.
-pub const SCENARIOS: [fn(&Etcd) -> Result; 1] = [older_than_the_watch];
+pub const SCENARIOS: &[Scenario] = &[("older-than-the-watch", older_than_the_watch)];
 
 /// An interrupted run can be continued, and `--at` names what was written before the watched revisions.
 fn older_than_the_watch(etcd: &Etcd) -> Result {

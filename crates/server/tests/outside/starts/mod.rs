@@ -24,7 +24,7 @@ fn kubeadm_1_34() {
 #[test]
 fn kubeadm_1_34_on_ipv6() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
-        // For `cargo xtask test`. The test runner would swallow `eprintln!`.
+        // For xtask, which counts skips. The test runner would swallow `eprintln!`.
         std::io::Write::write_all(&mut std::io::stderr(), b"SKIPPED TEST: no IPv6 loopback\n").expect("stderr");
         return;
     }

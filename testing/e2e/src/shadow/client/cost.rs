@@ -4,22 +4,16 @@ use std::path::Path;
 use std::process::Command;
 
 use dolmen_harness::ports::free_ports;
-use dolmen_harness::{builds, netns};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{TLS, compared_to, count, equals, etcd_with_tls, revision, shadow};
 use crate::member::Cluster;
 use crate::run::{self, Result};
-use crate::shadow::{World, contains, ensure};
+use crate::runner;
+use crate::shadow::{World, ensure};
 
-/// Set for the run inside a network namespace.
-const INSIDE: &str = "DOLMEN_E2E_IN_NAMESPACE";
 const MAX_CPU_RATIO: f64 = 1.1;
-
-pub fn load_program(world: &World) -> Result<std::path::PathBuf> {
-    world.load.clone().map_or_else(|| builds::program("dolmen-load"), Ok)
-}
 
 pub fn load(program: &Path, line: &str) -> Result<Value> {
     let text = run::text(Command::new(program).args(line.split(' ')))?;
@@ -28,7 +22,7 @@ pub fn load(program: &Path, line: &str) -> Result<Value> {
 
 /// The replay of Kubernetes' traffic: etcd's CPU time at a steady rate, and then as much as etcd takes.
 pub fn replay(world: &World) -> Result {
-    let program = load_program(world)?;
+    let program = runner::load_program();
     let replay = |name: &str, flags: &str, has_shadow: bool| {
         let mut etcd = Cluster::start(&world.etcd, 3, &world.dir.join(name), &["--election-timeout=5000"])?;
         // So that all runs have the same leader.
@@ -64,13 +58,9 @@ pub fn replay(world: &World) -> Result {
 
 /// Over TLS on the shared port, where etcd's sends have no deadline, a stalled watch must block nothing.
 pub fn stalled(world: &World) -> Result {
-    let program = load_program(world)?;
-    if std::env::var_os(INSIDE).is_none() {
-        let mut again = netns::command(std::env::current_exe().map_err(|error| error.to_string())?);
-        again.env(INSIDE, "1").args(["interop", "--suite=shadow", "--run"]).args(world.dir.file_name());
-        let said = run::text(again.arg("--server").arg(&world.server).arg("--load").arg(program))?;
-        said.lines().filter(|line| line.contains(" shadow: ")).for_each(|line| println!("{line}"));
-        return contains(&said, "unplugged shadow: ");
+    let program = runner::load_program();
+    if !runner::is_root() {
+        return runner::skip("a network namespace needs root");
     }
     let nft = |rules: &str| run::text(Command::new("nft").arg(rules));
     for fault in ["no", "frozen", "unplugged"] {

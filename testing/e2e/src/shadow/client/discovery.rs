@@ -2,17 +2,15 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use dolmen_harness::netns;
 use dolmen_harness::ports::free_ports;
 
 use super::{TLS, equals, etcd_with_tls, shadow};
 use crate::member::Cluster;
 use crate::run::{self, Result};
+use crate::runner;
 use crate::shadow::{TIMEOUT, World, contains, ensure, refused};
 use crate::wait;
 
-const INSIDE: &str = "DOLMEN_SHADOW_DISCOVERY";
-const DONE: &str = "the shadow was found as documented";
 const USED: &str = "Using the shadow at ";
 
 /// All that a command prints, whatever its exit code.
@@ -33,13 +31,10 @@ fn set_up(world: &World, url: &str) -> Result {
     run::write(&world.dir.join("host/etc/etcd.env"), &format!("ETCD_ADVERTISE_CLIENT_URLS={url}\n{tls}\n"))
 }
 
-/// Runs in a network namespace, because commands without flags try etcd's default port.
+/// Needs a network namespace, because commands without flags try etcd's default port.
 pub fn without_flags(world: &World) -> Result {
-    if std::env::var_os(INSIDE).is_none() {
-        let mut again = netns::command(std::env::current_exe().map_err(|error| error.to_string())?);
-        again.env(INSIDE, "1").env("DOLMEN_HOST_ROOT", "host");
-        again.args(["interop", "--suite=shadow", "--run"]).args(world.dir.file_name());
-        return contains(&run::text(again.arg("--server").arg(&world.server))?, DONE);
+    if !runner::is_root() {
+        return runner::skip("a network namespace needs root");
     }
     ["host/etc", "host/run"].iter().try_for_each(|dir| run::make_dir(&world.dir.join(dir)))?;
     let mut etcd = etcd_with_tls(world, &free_ports(3)?, &[])?;
@@ -86,9 +81,7 @@ pub fn without_flags(world: &World) -> Result {
     refused(world.dolmen("shadow report"), "does not follow etcd")?;
     wait::until(TIMEOUT, || refused(world.dolmen("backup status"), "may be behind"))?;
     process.stop(TIMEOUT)?;
-    is_not_used(world, "shadow report --command-timeout=1s", "check that the shadow runs")?;
-    println!("{DONE}");
-    Ok(())
+    is_not_used(world, "shadow report --command-timeout=1s", "check that the shadow runs")
 }
 
 /// Which commands go to the shadow at `port`, and which stay with etcd at `url`.
