@@ -167,7 +167,7 @@ const METHOD: &str = "\n## Method\n\n\
     The clients share the cores with the servers, which limits the throughput of both. So compare `server us/op`: the \
     CPU time of all members for one operation. Ratios are Dolmen divided by etcd. They depend on the machine too, so \
     compare only within a table.\n\n\
-    `cargo xtask bench all` measures the whole page on one binary. [Testing](../internals/testing.md) has the \
+    `cargo xtask bench all` measures the whole page on one binary. [Its README](../../testing/bench/README.md) has the \
     commands for single tables.\n";
 
 impl Page {

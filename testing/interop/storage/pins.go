@@ -1,4 +1,4 @@
-// Package storage pins the tests that `cargo xtask interop --suite kubernetes-storage` builds.
+// Package storage pins the tests that `cargo xtask scenarios kubernetes-storage` builds.
 package storage
 
 import (
