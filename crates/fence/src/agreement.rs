@@ -23,7 +23,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// The member's state once this outcome is confirmed; `None` if it stays as it is.
-    pub fn agreement(&self) -> Option<Agreement> {
+    fn agreement(&self) -> Option<Agreement> {
         match self {
             Self::Same(_) => Some(Agreement::Agrees),
             Self::Others(_) => None,
@@ -38,7 +38,7 @@ impl Outcome {
     }
 }
 
-/// What is compared, in the order of the array in [`Findings`].
+/// What is compared, in the order of the array in `Findings`.
 #[derive(Clone, Copy, Debug)]
 pub enum Subject {
     Entries,
@@ -57,14 +57,72 @@ pub struct PeerPoint {
     pub revision: Option<i64>,
 }
 
+/// What a member has observed.
+pub enum Input {
+    /// Its process has started.
+    Start,
+    /// The others have answered with their [`points`]. By now, this member has most likely applied what they had.
+    Points(Vec<(MemberId, Vec<PeerPoint>)>),
+    /// A round of [`crate::key_hashes`] has ended.
+    Keys(Outcome),
+}
+
+/// What the caller of [`Monitor::step`] does. Each action begins when the one before it has ended.
+#[derive(Debug)]
+pub enum Action {
+    /// Call [`Handle::withhold_snapshots`].
+    WithholdSnapshots(bool),
+    /// Tell the operator of a confirmed outcome.
+    Report(Subject, Outcome),
+    /// If this member leads, transfer leadership to the first of these that accepts it.
+    HandOver(Vec<MemberId>),
+    /// Call [`Handle::set_agreement`].
+    SetAgreement(Agreement),
+}
+
+/// What a process remembers between comparisons.
+#[derive(Default)]
+pub struct Monitor {
+    findings: Findings,
+    guard: SnapshotGuard,
+}
+
+impl Monitor {
+    /// Decides after an observation. Being outvoted is final: no later result lets the member serve again.
+    pub fn step(&mut self, node: &Handle, input: Input) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let outcomes = match input {
+            // Snapshots wait for the first comparison.
+            Input::Start => return vec![Action::WithholdSnapshots(!Voters::of(node).others.is_empty())],
+            Input::Points(theirs) => {
+                actions.push(Action::WithholdSnapshots(self.guard.update(node, &theirs)));
+                Vec::from(compare_chains(node, &theirs))
+            }
+            Input::Keys(outcome) => vec![(Subject::Keys, Some(outcome))],
+        };
+        for (subject, outcome) in outcomes {
+            let Some(outcome) = outcome.and_then(|outcome| self.findings.note(subject, outcome)) else { continue };
+            actions.push(Action::Report(subject, outcome.clone()));
+            if let Outcome::Outvoted(majority) = &outcome {
+                actions.push(Action::HandOver(majority.clone()));
+            }
+            actions.extend(outcome.agreement().map(Action::SetAgreement));
+            if outcome.agreement().is_some_and(Agreement::is_fenced) {
+                break;
+            }
+        }
+        actions
+    }
+}
+
 /// For each subject: its last outcome, and how many times in a row that was the outcome.
 #[derive(Default)]
-pub struct Findings([Option<(Outcome, u32)>; 3]);
+struct Findings([Option<(Outcome, u32)>; 3]);
 
 impl Findings {
     /// Records an outcome, and returns it if the member must act on it: a difference once it is confirmed, and agreement
     /// when no subject differs.
-    pub fn note(&mut self, subject: Subject, outcome: Outcome) -> Option<Outcome> {
+    fn note(&mut self, subject: Subject, outcome: Outcome) -> Option<Outcome> {
         let finding = &mut self.0[subject as usize];
         let times = finding.take().filter(|(last, _)| *last == outcome).map_or(1, |(_, times)| times.saturating_add(1));
         *finding = Some((outcome.clone(), times));
@@ -87,7 +145,7 @@ pub fn points(node: &Handle, last: Index) -> Vec<PeerPoint> {
 
 /// Compares the running hashes, and the revisions. An outcome is `None` if no other member has reported a comparable
 /// value at the same log index.
-pub fn compare_chains(node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) -> [(Subject, Option<Outcome>); 2] {
+fn compare_chains(node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) -> [(Subject, Option<Outcome>); 2] {
     let (own, voters) = (node.chain(), Voters::of(node));
     let hashes = |own: &ChainPoint, theirs: &PeerPoint| (theirs.from == own.from).then_some(theirs.value);
     [
@@ -99,7 +157,7 @@ pub fn compare_chains(node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) -> [
 /// Decides whether a member withholds snapshots. The follower that needs one is too far behind to be compared, and
 /// after installing the snapshot it would agree with the sender, even if the sender is wrong.
 #[derive(Default)]
-pub struct SnapshotGuard {
+struct SnapshotGuard {
     /// Another voter has had the same state since this process began, so its files were right at the start.
     is_verified: bool,
     /// The members that differed in the last comparison that had a result.
@@ -107,19 +165,14 @@ pub struct SnapshotGuard {
 }
 
 impl SnapshotGuard {
-    /// Withholds snapshots until the first comparison.
-    pub fn start(node: &Handle) {
-        node.withhold_snapshots(!Voters::of(node).others.is_empty());
-    }
-
     /// Compares running hashes with the other voters. Unlike fencing a member, withholding snapshots can be undone, so
-    /// one comparison is enough.
-    pub fn update(&mut self, node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) {
+    /// one comparison is enough. Returns whether to withhold them.
+    fn update(&mut self, node: &Handle, theirs: &[(MemberId, Vec<PeerPoint>)]) -> bool {
         let voters = Voters::of(node);
         let of_voters: Vec<_> = theirs.iter().filter(|(id, _)| voters.others.contains(id)).cloned().collect();
         let outcomes = compare_chains(node, &of_voters);
         let outcomes: Vec<&Outcome> = outcomes.iter().filter_map(|(_, outcome)| outcome.as_ref()).collect();
-        node.withhold_snapshots(self.withholds(&voters, &outcomes));
+        self.withholds(&voters, &outcomes)
     }
 
     fn withholds(&mut self, voters: &Voters, outcomes: &[&Outcome]) -> bool {
@@ -137,7 +190,7 @@ impl SnapshotGuard {
 }
 
 /// Compares `HashKV` with the members that have hashed the same revisions; `None` if none has.
-pub fn compare_hashes(node: &Handle, own: &HashKv, theirs: &[(MemberId, HashKv)]) -> Option<Outcome> {
+pub(crate) fn compare_hashes(node: &Handle, own: &HashKv, theirs: &[(MemberId, HashKv)]) -> Option<Outcome> {
     let revisions = |hash: &HashKv| (hash.compact_revision, hash.hash_revision);
     let comparable = theirs.iter().filter(|(_, hash)| revisions(hash) == revisions(own));
     judge(&Voters::of(node), own.hash, &comparable.map(|(id, hash)| (*id, hash.hash)).collect::<Vec<_>>())

@@ -7,4 +7,5 @@
 #![forbid(unsafe_code)]
 
 pub mod agreement;
+pub mod key_hashes;
 pub mod timeline;

@@ -1,11 +1,15 @@
 //! Compares a member's timeline with those that the others report, and chooses the timeline that a leader commits.
 
+mod monitor;
+
 use std::collections::BTreeMap;
 
 use dolmen_machine::{Origin, Timeline, TimelineId};
 use dolmen_node::Handle;
 use dolmen_types::{ClusterId, Index, MemberId, Term};
 use serde::{Deserialize, Serialize};
+
+pub use self::monitor::{Action, Input, Monitor};
 
 /// What a member tells the others of its timeline.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,15 +38,15 @@ impl TimelineReport {
 }
 
 /// One round of answers from the other members.
-pub struct Reports {
-    pub by_member: BTreeMap<MemberId, TimelineReport>,
+struct Reports {
+    by_member: BTreeMap<MemberId, TimelineReport>,
     /// Whether every member that was asked has reported.
     complete: bool,
 }
 
 /// What a member does after a round.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Action {
+enum Verdict {
     /// Stop serving keys: this other member was rescued, and continues the cluster.
     Fence(MemberId),
     Continue {
@@ -55,7 +59,7 @@ pub enum Action {
 
 impl Reports {
     /// Collects the `answers` of all members that were asked. Answers from another cluster do not count.
-    pub fn new(node: &Handle, answers: Vec<(MemberId, Option<TimelineReport>)>) -> Self {
+    fn new(node: &Handle, answers: Vec<(MemberId, Option<TimelineReport>)>) -> Self {
         let (cluster, asked) = (node.status().cluster_id, answers.len());
         let reports = answers.into_iter().filter_map(|(id, report)| Some((id, report?)));
         let by_member: BTreeMap<_, _> = reports.filter(|(_, report)| report.cluster == cluster).collect();
@@ -64,28 +68,28 @@ impl Reports {
 
     /// Whether the decision depends on a read index. After a read index, a member that shares its log with a rescued
     /// member has applied every removal in that one's report.
-    pub fn need_confirmation(&self, node: &Handle) -> bool {
+    fn need_confirmation(&self, node: &Handle) -> bool {
         self.rescued(node, &report(node)).is_some()
     }
 
     /// `is_confirmed`: a read index has succeeded since the reports came. `committed_at`: the applied index after this member
     /// last committed a timeline. `new`: makes one for a cluster that has none.
-    pub fn decide(
+    fn decide(
         &self,
         node: &Handle,
         is_confirmed: bool,
         committed_at: Index,
         new: impl FnOnce() -> Timeline,
-    ) -> Action {
+    ) -> Verdict {
         let own = report(node);
         let commit = match self.rescued(node, &own) {
-            Some(member) if is_confirmed => return Action::Fence(member),
+            Some(member) if is_confirmed => return Verdict::Fence(member),
             // A leader without a timeline would take that of the rescue, and the two sides could no longer be told apart.
             Some(_) => None,
             None => to_commit(&own, &self.by_member, self.complete, committed_at, new),
         };
         let foreign = self.by_member.iter().filter(|(_, report)| report.conflicts_with(&own));
-        Action::Continue { foreign: foreign.map(|(id, _)| *id).collect(), commit }
+        Verdict::Continue { foreign: foreign.map(|(id, _)| *id).collect(), commit }
     }
 
     fn rescued(&self, node: &Handle, own: &TimelineReport) -> Option<MemberId> {
@@ -95,7 +99,7 @@ impl Reports {
 }
 
 /// The term in which a member leads; `None` if it does not, or has not joined yet.
-pub fn leading_term(node: &Handle) -> Option<Term> {
+fn leading_term(node: &Handle) -> Option<Term> {
     let status = node.status();
     (status.is_leader() && node.members().has_joined(status.member_id)).then_some(status.term)
 }

@@ -33,13 +33,24 @@ pub enum LogRetention {
 
 impl LogRetention {
     /// Decides by the state of the log's volume.
-    pub fn decide(is_low: bool, ballast: BallastLevel) -> Self {
+    pub(crate) fn decide(is_low: bool, ballast: BallastLevel) -> Self {
         match ballast {
             BallastLevel::Intact if is_low => Self::ForFollowers,
             BallastLevel::Intact => Self::Configured,
             _ => Self::Nothing,
         }
     }
+}
+
+/// What a check of the disk tells the node at once. A new [`DiskSpace`] may first wait for a transfer of leadership.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskState {
+    pub ballast: BallastLevel,
+    /// The share of its size limit that history may use, in thousandths.
+    pub history_share: u64,
+    pub log_retention: LogRetention,
+    /// Whether all members must stop accepting data, for the sake of this one.
+    pub needs_alarm: bool,
 }
 
 /// What one round of questions has shown about another voter.
@@ -104,7 +115,7 @@ impl PeerSpace {
 
 impl DiskSpace {
     /// The next state after `was`. `is_low`: little space is free, which is never more than a warning.
-    pub fn decide(was: Self, is_low: bool, ballast: BallastLevel, peers: PeerSpace) -> Self {
+    pub(crate) fn decide(was: Self, is_low: bool, ballast: BallastLevel, peers: PeerSpace) -> Self {
         let is_spared = peers.can_commit == Some(true);
         match ballast {
             BallastLevel::Intact if !is_low => Self::Enough,

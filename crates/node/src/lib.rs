@@ -2,7 +2,8 @@
 //!
 //! Start with [`node`]: one loop with a closed list of inputs ([`Input`]) that returns its effects as values. Around it are
 //! [`start`] (from files to a running node), [`driver`] (the node on real threads), [`request`] (requests and replies),
-//! [`peers`] (the interface to other members) and [`shared`] (state that other threads may read).
+//! [`peers`] (the interface to other members) and [`shared`] (state that other threads may read). [`services`] has
+//! the decisions of the background jobs for the disk and the history.
 //!
 //! ```text
 //!  callers ── Submission ──┐                         ┌─> replies, one batch per runtime
@@ -49,13 +50,14 @@ mod reads;
 mod removals;
 pub mod request;
 pub mod role;
+pub mod services;
 mod shared;
 pub mod stall;
 mod start;
 pub mod wal_steps;
 
 pub use chain_points::ChainPoint;
-pub use disk_space::{DiskSpace, LeaderReply, LogRetention, OtherVoter, PeerSpace};
+pub use disk_space::{DiskSpace, DiskState, LogRetention};
 pub use dolmen_lease::TimeToLive;
 pub use dolmen_machine::{
     ApplyError, Backfill, Member, Membership, Past, ReceivedSnapshot, Response, Shrink, Timeline, TimelineId,

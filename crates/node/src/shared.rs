@@ -26,7 +26,7 @@ use parking_lot::{Mutex, RwLock};
 
 use self::raft_status::{PublishedRaftStatus, RaftStatus};
 use crate::chain_points::{ChainPoint, ChainPoints};
-use crate::disk_space::{Disk, DiskSpace, LogRetention};
+use crate::disk_space::{Disk, DiskSpace, DiskState, LogRetention};
 use crate::identity::first_id;
 use crate::inbox::Inbox;
 use crate::metrics::{Counter, Metrics};
@@ -330,11 +330,6 @@ impl Shared {
 
     pub(crate) fn ballast_level(&self) -> BallastLevel {
         *self.disk.ballast.lock()
-    }
-
-    /// Records how much of the ballast (disk space reserved for when the disk is full) has been released.
-    pub fn set_ballast_level(&self, level: BallastLevel) {
-        *self.disk.ballast.lock() = level;
     }
 
     /// See [`Handle::disk_space`].
@@ -672,19 +667,17 @@ impl Handle {
         self.shared.set_disk_space(space, spare);
     }
 
-    /// As [`Shared::set_ballast_level`].
-    pub fn set_ballast_level(&self, level: BallastLevel) {
-        self.shared.set_ballast_level(level);
+    /// Records what a check of the disk has decided.
+    pub fn set_disk_state(&self, state: DiskState) {
+        *self.shared.disk.ballast.lock() = state.ballast;
+        self.shared.set_history_share(state.history_share);
+        self.shared.set_log_retention(state.log_retention);
+        self.shared.disk.needs_alarm.store(state.needs_alarm, Ordering::Relaxed);
     }
 
     /// How much of the ballast (disk space reserved for when the disk is full) had been released at the last check.
     pub fn ballast_level(&self) -> BallastLevel {
         self.shared.ballast_level()
-    }
-
-    /// As [`Shared::set_log_retention`].
-    pub fn set_log_retention(&self, retention: LogRetention) {
-        self.shared.set_log_retention(retention);
     }
 
     /// For operators: the directories that lack space and what is left there, as of the last check. Empty if none does.
@@ -697,14 +690,9 @@ impl Handle {
         *self.shared.disk.short_volumes.lock() = text;
     }
 
-    /// Whether this member's disk is a reason for the alarm NOSPACE; see [`crate::PeerSpace::needs_alarm`].
+    /// Whether this member's disk is a reason for the alarm NOSPACE; see [`DiskState::needs_alarm`].
     pub fn needs_disk_alarm(&self) -> bool {
         self.shared.disk.needs_alarm.load(Ordering::Relaxed)
-    }
-
-    /// Records what [`Handle::needs_disk_alarm`] returns.
-    pub fn set_needs_disk_alarm(&self, is_needed: bool) {
-        self.shared.disk.needs_alarm.store(is_needed, Ordering::Relaxed);
     }
 
     /// The bytes that waited in memory for the store's thread at the last tick.
@@ -721,11 +709,6 @@ impl Handle {
     /// Whether the node has halted because its files were removed.
     pub fn has_lost_files(&self) -> bool {
         self.shared.has_lost_files()
-    }
-
-    /// As [`Shared::set_history_share`].
-    pub fn set_history_share(&self, thousandths: u64) {
-        self.shared.set_history_share(thousandths);
     }
 
     /// The share of its size limit that history may use, in thousandths, as of the last disk check.
@@ -813,6 +796,11 @@ impl Handle {
     /// Whether another member is known to run etcd.
     pub fn has_etcd_member(&self) -> bool {
         self.members().members.keys().any(|id| self.shared.etcd_peers.read().contains(id))
+    }
+
+    /// What this member is for.
+    pub fn role(&self) -> Role {
+        self.shared.role
     }
 
     /// See [`Role::is_shadow`].

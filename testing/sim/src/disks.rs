@@ -178,6 +178,10 @@ impl World {
     pub(crate) fn store_done(&mut self, node: usize) -> Result<(), String> {
         let member = &mut self.members[node];
         let Some(running) = &mut member.running else { return Ok(()) };
+        if self.queue.now < member.space.reserved_until {
+            self.queue.after(self.plan.tick, Event::StoreDone { node, epoch: member.epoch });
+            return Ok(());
+        }
         if let Err(what) = running.store.execute() {
             return self.broken(node, &what);
         }
@@ -390,10 +394,7 @@ impl World {
             self.queue.after(MS, Event::Upkeep { node, epoch });
         }
         if self.plan.compares {
-            if let Some(own) = self.members[node].handle() {
-                dolmen_fence::agreement::SnapshotGuard::start(&own);
-            }
-            self.queue.after(self.rng.range(MS, 200 * MS), Event::Compare { node, epoch });
+            self.start_comparisons(node)?;
         }
         if !self.has_diverged(node) {
             self.compare_all(node)?;

@@ -51,7 +51,7 @@ impl World {
         }
         let last_slow_sync = std::mem::take(&mut member.slow_until).min(now) + member.slow_sync.1;
         let over = now.max(std::mem::take(&mut member.hangs_until)).max(last_slow_sync);
-        (member.space.low_until, member.in_core) = (0, true);
+        (member.space.low_until, member.space.reserved_until, member.in_core) = (0, 0, true);
         member.put_own_log_back();
         member.make_room();
         member.disk.clear_faults();
@@ -114,6 +114,9 @@ impl World {
             }
             if member.room() != DiskSpace::Enough {
                 return Some(format!("n{node} has space again, and its room is {:?}", member.room()));
+            }
+            if member.handle().is_some_and(|own| own.needs_disk_alarm()) {
+                return Some(format!("n{node} has space again, and asks for the alarm"));
             }
             if !member.serves() {
                 return Some(format!("n{node} does not serve"));

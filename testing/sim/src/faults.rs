@@ -105,6 +105,7 @@ impl World {
             FaultKind::HangingDisk if running => self.hang(node),
             FaultKind::Rot => self.rot(node),
             FaultKind::NoSpace => self.fill_disks(node),
+            FaultKind::RootReserve => self.reserve_for_root(node),
             FaultKind::Eio if running => {
                 let member = &mut self.members[node];
                 member.disk_trouble = true;
@@ -148,6 +149,7 @@ impl World {
                 && !member.rotten
                 && !member.disk_trouble
                 && !member.space.is_full()
+                && member.space.reserved_until <= now
                 && member.paused_until <= now
                 && member.slow_until <= now
                 && member.hangs_until <= now

@@ -1,16 +1,19 @@
-//! Runs the decisions of `dolmen_fence` on every member, as the server's services `agreement` and `timeline` do.
+//! Runs the steps of `dolmen_fence` on every member: asks the peers, and carries out the actions.
 //!
 //! No fault may make a member find a difference or a second timeline. When the run has settled, it gets a real [`Cause`], for
 //! which the right members must be fenced, and no others.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_fence::agreement::{self, Findings, PeerPoint, SnapshotGuard, Subject};
-use dolmen_fence::timeline::{self, Action, Reports, TimelineReport};
+use dolmen_fence::agreement::{self, Outcome, PeerPoint};
+use dolmen_fence::key_hashes::{self, Answer};
+use dolmen_fence::timeline::{self, TimelineReport};
 use dolmen_machine::{Machine, Origin, Timeline, TimelineId};
-use dolmen_mvcc::HashKv;
-use dolmen_node::{Agreement, Handle, Input, ProposeKind, Reply, ReplyAddress, Request, Submission};
+use dolmen_mvcc::RangeError;
+use dolmen_node::{Agreement, Handle, ProposeKind, Request};
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use dolmen_types::{Index, MemberId, Term, error_chain};
 use prost::Message;
@@ -18,10 +21,8 @@ use prost::Message;
 use crate::member::Member;
 use crate::mutants::{self, Mutant};
 use crate::plan::MS;
+use crate::service_calls::{Purpose, Service};
 use crate::world::{Event, World};
-
-/// The runtime whose mailbox receives the replies to services.
-pub(crate) const SERVICES: u16 = 2;
 
 /// Why members must be fenced.
 pub(crate) enum Cause {
@@ -32,176 +33,207 @@ pub(crate) enum Cause {
 }
 
 /// What a process remembers between comparisons.
-#[derive(Default)]
 pub(crate) struct Comparisons {
-    findings: Findings,
-    guard: SnapshotGuard,
-    committed_at: Index,
-    /// The slot of the last request to the node, and what follows its reply.
-    slot: u64,
-    waiting: Option<Waiting>,
+    agreement: agreement::Monitor,
+    /// Its actions that wait for a transfer of leadership.
+    actions: VecDeque<agreement::Action>,
+    keys: key_hashes::Comparison,
+    /// In the order of [`TimelineTask`].
+    timelines: [timeline::Monitor; 2],
 }
 
-enum Waiting {
-    /// For the read index that confirms this term, before the others are asked.
-    Leader(Term),
-    /// For the read index that these reports need.
-    Quorum(Reports, Option<Term>),
-    Commit,
+impl Comparisons {
+    /// `process`: a number that no other process has.
+    pub fn new(process: u64) -> Self {
+        let id = TimelineId::from_random(process);
+        Self {
+            agreement: agreement::Monitor::default(),
+            actions: VecDeque::new(),
+            keys: key_hashes::Comparison::default(),
+            timelines: [timeline::Monitor::founding(id, Origin::Founding, 1), timeline::Monitor::comparing(id)],
+        }
+    }
 }
 
-/// The answers of the other members.
-#[derive(Default)]
-pub(crate) struct Answers {
-    /// The term in which the member that asks was confirmed as leader.
-    term: Option<Term>,
-    own_hash: Option<HashKv>,
-    hashes: Vec<(MemberId, HashKv)>,
-    points: Vec<(MemberId, Vec<PeerPoint>)>,
-    timelines: Vec<(MemberId, Option<TimelineReport>)>,
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TimelineTask {
+    Founding,
+    Comparing,
+}
+
+pub(crate) enum CompareEvent {
+    AskForPoints,
+    Points(Vec<(MemberId, Vec<PeerPoint>)>),
+    BeginKeys,
+    Keys(key_hashes::Input),
+    Timeline(TimelineTask, timeline::Input),
 }
 
 impl World {
-    /// Begins a round, and schedules the next.
-    pub(crate) fn compare(&mut self, node: usize, epoch: u64) {
-        let Some(own) = self.members[node].handle().filter(|own| !own.agreement().is_fenced()) else { return };
-        self.queue.after(self.rng.range(100 * MS, 400 * MS) * self.plan.stretch, Event::Compare { node, epoch });
-        match timeline::leading_term(&own) {
-            Some(term) => self.submit(node, Request::ReadIndex, Waiting::Leader(term)),
-            None => self.ask_others(node, &own, None),
+    /// Starts the services of a new process.
+    pub(crate) fn start_comparisons(&mut self, node: usize) -> Result<(), String> {
+        let begin = |task: TimelineTask| CompareEvent::Timeline(task, timeline::Input::Begin);
+        let mut events = vec![CompareEvent::AskForPoints, CompareEvent::BeginKeys, begin(TimelineTask::Comparing)];
+        if self.members[node].epoch == 1 && node < self.plan.founders {
+            events.push(begin(TimelineTask::Founding));
         }
+        for event in events {
+            self.compare_later(node, MS, 200 * MS, event);
+        }
+        self.step_agreement(node, agreement::Input::Start)
     }
 
-    /// An earlier request that has no reply yet counts as timed out.
-    fn submit(&mut self, node: usize, request: Request, waiting: Waiting) {
-        let since = self.members[node].clock(self.queue.now);
-        let Some(running) = &mut self.members[node].running else { return };
-        running.comparisons.slot += 1;
-        running.comparisons.waiting = Some(waiting);
-        let completion = ReplyAddress { runtime: SERVICES, slot: running.comparisons.slot };
-        self.input(node, Input::Submit(Submission { request, completion, since }));
+    fn comparisons(&mut self, node: usize) -> &mut Comparisons {
+        &mut self.members[node].running.as_mut().expect("services run only in a process").comparisons
     }
 
-    pub(crate) fn service_replied(&mut self, node: usize, slot: u64, reply: &Reply) -> Result<(), String> {
-        let member = &mut self.members[node];
-        let (Some(own), Some(running)) = (member.handle(), &mut member.running) else { return Ok(()) };
-        let (state, is_confirmed) = (&mut running.comparisons, matches!(reply, Reply::ReadReady(Ok(()))));
-        match state.waiting.take_if(|_| slot == state.slot) {
-            Some(Waiting::Leader(term)) => {
-                let term = timeline::leading_term(&own).filter(|now| is_confirmed && *now == term);
-                let founds = member.epoch == 1 && node < self.plan.founders && timeline::may_found(&own);
-                match term.filter(|_| founds) {
-                    Some(term) => self.commit(node, &own, &self.new_timeline(node, Origin::Founding), term),
-                    None => self.ask_others(node, &own, term),
-                }
+    fn compare_later(&mut self, node: usize, low: u64, high: u64, event: CompareEvent) {
+        self.queue.after(self.rng.range(low, high), Event::Compare { node, epoch: self.members[node].epoch, event });
+    }
+
+    fn deliver_result(&mut self, node: usize, event: CompareEvent) {
+        self.compare_later(node, MS, 30 * MS, event);
+    }
+
+    fn schedule_round(&mut self, node: usize, event: CompareEvent) {
+        self.compare_later(node, 100 * MS * self.plan.stretch, 400 * MS * self.plan.stretch, event);
+    }
+
+    /// The answer of each other member, given its position and its process, if that can be reached.
+    fn ask_others<T>(&self, node: usize, answer: impl Fn(usize, Option<Handle>) -> T) -> Vec<(MemberId, T)> {
+        let ask = |other: usize| (self.members[other].id, answer(other, self.peer(node, other)));
+        self.others(node).into_iter().map(ask).collect()
+    }
+
+    pub(crate) fn compare(&mut self, node: usize, event: CompareEvent) -> Result<(), String> {
+        let Some(own) = self.members[node].handle().filter(|own| !own.agreement().is_fenced()) else { return Ok(()) };
+        match event {
+            CompareEvent::AskForPoints => {
+                let points = |theirs: Handle| agreement::points(&theirs, Index::MAX);
+                let answers = self.ask_others(node, |_, theirs| theirs.map(points).unwrap_or_default());
+                self.deliver_result(node, CompareEvent::Points(answers));
+                Ok(())
             }
-            Some(Waiting::Quorum(reports, term)) => self.judge_timeline(node, &own, &reports, is_confirmed, term)?,
-            Some(Waiting::Commit) => state.committed_at = own.status().applied,
-            None => {}
+            CompareEvent::Points(mut answers) => {
+                if self.options.mutant == Some(Mutant::CompareAnyIndex) {
+                    let newest = answers.iter_mut().filter_map(|(_, points)| points.last_mut());
+                    newest.for_each(|point| point.index = own.status().applied);
+                }
+                self.schedule_round(node, CompareEvent::AskForPoints);
+                self.step_agreement(node, agreement::Input::Points(answers))
+            }
+            CompareEvent::BeginKeys => {
+                self.step_keys(node, &own, key_hashes::Input::Begin { now: Duration::from_nanos(self.queue.now) })
+            }
+            CompareEvent::Keys(input) => self.step_keys(node, &own, input),
+            CompareEvent::Timeline(task, input) => self.step_timeline(node, task, input),
         }
+    }
+
+    fn step_keys(&mut self, node: usize, own: &Handle, input: key_hashes::Input) -> Result<(), String> {
+        let result = match self.comparisons(node).keys.step(own, input) {
+            key_hashes::Action::Hash { revision } => {
+                let took = Duration::from_nanos(self.rng.below(5 * MS) * self.plan.stretch);
+                key_hashes::Input::Hashed { hash: own.reader().hash_kv(revision).ok(), took }
+            }
+            key_hashes::Action::Ask { revision, .. } => {
+                let answer = |theirs: Handle| match theirs.reader().hash_kv(revision) {
+                    Ok(hash) => Answer::Hash(hash),
+                    Err(RangeError::FutureRevision) => Answer::Behind,
+                    Err(_) => Answer::Failed,
+                };
+                key_hashes::Input::Answers(self.ask_others(node, |_, theirs| theirs.map_or(Answer::Failed, answer)))
+            }
+            key_hashes::Action::Done(outcome) => {
+                self.schedule_round(node, CompareEvent::BeginKeys);
+                return outcome.map_or(Ok(()), |outcome| self.step_agreement(node, agreement::Input::Keys(outcome)));
+            }
+        };
+        self.deliver_result(node, CompareEvent::Keys(result));
         Ok(())
     }
 
-    fn ask_others(&mut self, node: usize, own: &Handle, term: Option<Term>) {
-        let own_hash = self.rng.chance(200).then(|| own.reader().hash_kv(0).ok()).flatten();
-        let (mut answers, members) = (Answers { term, own_hash, ..Answers::default() }, own.members());
-        let is_member = |at: usize| members.members.contains_key(&self.members[at].id);
-        for other in (0..self.plan.nodes).filter(|other| *other != node && is_member(node) && is_member(*other)) {
-            let member = &self.members[other];
-            let is_cut = self.net.is_cut(node, other) || self.net.is_cut(other, node);
-            let theirs = member.handle().filter(|_| !is_cut && member.paused_until <= self.queue.now);
-            let report = match &self.cause {
-                Some(Cause::Rescued(rescued, report)) if *rescued == other => Some((**report).clone()),
-                _ => theirs.as_ref().map(timeline::report),
-            };
-            answers.timelines.push((member.id, report));
-            let Some(theirs) = theirs else { continue };
-            answers.points.push((member.id, agreement::points(&theirs, Index::MAX)));
-            let hash = answers.own_hash.as_ref().and_then(|own| theirs.reader().hash_kv(own.hash_revision).ok());
-            answers.hashes.extend(hash.map(|hash| (member.id, hash)));
-        }
-        let (epoch, answers) = (self.members[node].epoch, Box::new(answers));
-        self.queue.after(self.rng.range(MS, 30 * MS), Event::Compared { node, epoch, answers });
-    }
-
-    pub(crate) fn compared(&mut self, node: usize, mut answers: Answers) -> Result<(), String> {
+    fn step_agreement(&mut self, node: usize, input: agreement::Input) -> Result<(), String> {
         let Some(own) = self.members[node].handle() else { return Ok(()) };
-        if self.options.mutant == Some(Mutant::CompareAnyIndex) {
-            let newest = answers.points.iter_mut().filter_map(|(_, points)| points.last_mut());
-            newest.for_each(|point| point.index = own.status().applied);
+        if self.options.mutant == Some(Mutant::DifferenceForgotten) {
+            self.comparisons(node).agreement = agreement::Monitor::default();
         }
-        self.judge_state(node, &own, &answers)?;
-        let reports = Reports::new(&own, answers.timelines);
-        if reports.need_confirmation(&own) {
-            self.submit(node, Request::ReadIndex, Waiting::Quorum(reports, answers.term));
+        let state = self.comparisons(node);
+        // Only an outvoted member has actions left, and it takes no further step.
+        if !state.actions.is_empty() {
             return Ok(());
         }
-        self.judge_timeline(node, &own, &reports, false, answers.term)
+        state.actions = state.agreement.step(&own, input).into();
+        self.carry_out_agreement_actions(node)
     }
 
-    fn judge_state(&mut self, node: usize, own: &Handle, answers: &Answers) -> Result<(), String> {
-        let has_diverged = self.has_diverged(node);
-        let Some(running) = &mut self.members[node].running else { return Ok(()) };
-        let findings = &mut running.comparisons.findings;
-        if self.options.mutant == Some(Mutant::DifferenceForgotten) {
-            *findings = Findings::default();
-        }
-        let keys = answers.own_hash.as_ref().and_then(|hash| agreement::compare_hashes(own, hash, &answers.hashes));
-        let chains = agreement::compare_chains(own, &answers.points);
-        running.comparisons.guard.update(own, &answers.points);
-        for (subject, outcome) in chains.into_iter().chain([(Subject::Keys, keys)]) {
-            let Some(outcome) = outcome.and_then(|outcome| findings.note(subject, outcome)) else { continue };
-            let fences = outcome.agreement().is_some_and(Agreement::is_fenced);
-            if outcome.differs() && !matches!(self.cause, Some(Cause::Diverged(_))) || fences && !has_diverged {
-                return Err(format!("n{node} has the right data, and finds {outcome:x?} for {subject:?}"));
-            }
-            self.stats.outvoted += u64::from(fences && !own.agreement().is_fenced());
-            if let Some(agreement) = outcome.agreement() {
-                own.set_agreement(agreement);
+    /// Carries out actions until one of them has to wait.
+    pub(crate) fn carry_out_agreement_actions(&mut self, node: usize) -> Result<(), String> {
+        let Some(own) = self.members[node].handle() else { return Ok(()) };
+        while let Some(action) = self.comparisons(node).actions.pop_front() {
+            match action {
+                agreement::Action::WithholdSnapshots(withholds) => own.withhold_snapshots(withholds),
+                agreement::Action::Report(subject, outcome) => {
+                    let is_unfounded = outcome.differs() && !matches!(self.cause, Some(Cause::Diverged(_)));
+                    if is_unfounded || matches!(outcome, Outcome::Outvoted(_)) && !self.has_diverged(node) {
+                        return Err(format!("n{node} has the right data, and finds {outcome:x?} for {subject:?}"));
+                    }
+                }
+                agreement::Action::HandOver(majority) => {
+                    return self.hand_over(node, Service::Agreement, majority.into());
+                }
+                agreement::Action::SetAgreement(agreement) if agreement.is_fenced() && !self.has_diverged(node) => {
+                    return Err(format!("n{node} has the right data, and is fenced"));
+                }
+                agreement::Action::SetAgreement(agreement) => {
+                    self.stats.outvoted += u64::from(agreement.is_fenced());
+                    own.set_agreement(agreement);
+                }
             }
         }
         Ok(())
     }
 
-    fn judge_timeline(
+    pub(crate) fn step_timeline(
         &mut self,
         node: usize,
-        own: &Handle,
-        reports: &Reports,
-        is_confirmed: bool,
-        term: Option<Term>,
+        task: TimelineTask,
+        input: timeline::Input,
     ) -> Result<(), String> {
-        let Some(running) = &self.members[node].running else { return Ok(()) };
-        let is_rescued =
-            |id: &MemberId| matches!(self.cause, Some(Cause::Rescued(at, _)) if self.members[at].id == *id);
-        let new = || self.new_timeline(node, Origin::Upgrade);
-        match reports.decide(own, is_confirmed, running.comparisons.committed_at, new) {
-            Action::Fence(by) if is_rescued(&by) => {
+        let Some(own) = self.members[node].handle() else { return Ok(()) };
+        match self.comparisons(node).timelines[task as usize].step(&own, 0, input) {
+            timeline::Action::Confirm => {
+                self.call(node, Request::ReadIndex, Purpose::ConfirmTimeline(task), Some(600 * MS * self.plan.stretch));
+            }
+            timeline::Action::Ask => {
+                let answers = self.ask_others(node, |other, theirs| match &self.cause {
+                    Some(Cause::Rescued(rescued, report)) if *rescued == other => Some((**report).clone()),
+                    _ => theirs.as_ref().map(timeline::report),
+                });
+                self.deliver_result(node, CompareEvent::Timeline(task, timeline::Input::Answers(answers)));
+            }
+            timeline::Action::Report(foreign) if foreign.iter().all(|(id, _)| self.is_rescued(*id)) => {
+                return self.step_timeline(node, task, timeline::Input::Reported);
+            }
+            timeline::Action::Fence(by, _) if self.is_rescued(by) => {
                 self.stats.superseded += 1;
                 own.set_agreement(Agreement::Superseded);
             }
-            Action::Continue { foreign, commit } if foreign.iter().all(is_rescued) => {
-                if let Some((timeline, term)) = commit.zip(term) {
-                    self.commit(node, own, &timeline, term);
-                }
+            action @ (timeline::Action::Report(_) | timeline::Action::Fence(..)) => {
+                return Err(format!("n{node} finds a second timeline in one history: {action:x?}"));
             }
-            action => return Err(format!("n{node} finds a second timeline in one history: {action:x?}")),
+            timeline::Action::Propose(timeline, term) => {
+                self.trace.note(self.queue.now, node as u8, "timeline", timeline.id.get(), term.get());
+                self.call(node, proposal(&own, &timeline, term), Purpose::ProposeTimeline(task), None);
+            }
+            timeline::Action::Done if task == TimelineTask::Founding && !timeline::may_found(&own) => {}
+            timeline::Action::Done => self.schedule_round(node, CompareEvent::Timeline(task, timeline::Input::Begin)),
         }
         Ok(())
     }
 
-    /// The timeline that this process begins, if it has to.
-    fn new_timeline(&self, node: usize, origin: Origin) -> Timeline {
-        Timeline::new(TimelineId::from_random(self.members[node].epoch << 8 | node as u64), origin, 0, None)
-    }
-
-    fn commit(&mut self, node: usize, own: &Handle, timeline: &Timeline, term: Term) {
-        self.trace.note(self.queue.now, node as u8, "timeline", timeline.id.get(), term.get());
-        let id = own.next_id();
-        let header = Some(RequestHeader { id, ..RequestHeader::default() });
-        let data = InternalRaftRequest { header, ..timeline.request(term) }.encode_to_vec().into();
-        let request = Request::Propose { id, data, kind: ProposeKind::Normal, sender: Default::default() };
-        self.submit(node, request, Waiting::Commit);
+    fn is_rescued(&self, id: MemberId) -> bool {
+        matches!(self.cause, Some(Cause::Rescued(at, _)) if self.members[at].id == id)
     }
 
     /// Changes a member's data or rescues it, if the others are a healthy quorum.
@@ -269,4 +301,11 @@ impl World {
         };
         node.map(|node| format!("n{node} is not fenced"))
     }
+}
+
+fn proposal(own: &Handle, timeline: &Timeline, term: Term) -> Request {
+    let id = own.next_id();
+    let header = Some(RequestHeader { id, ..RequestHeader::default() });
+    let data = InternalRaftRequest { header, ..timeline.request(term) }.encode_to_vec().into();
+    Request::Propose { id, data, kind: ProposeKind::Normal, sender: Default::default() }
 }

@@ -1,11 +1,15 @@
-//! Thins, shortens and copies the members' histories in steps, as the server's services `history_size` and `history_backfill`
-//! do, and reads them in between. A read must give what the model has, or report a gap for what it leaves out.
+//! Runs the steps of [`history_size`] and [`history_backfill`] on every member, and reads the histories in between. A read
+//! must give what the model has, or report a gap for what it leaves out.
 
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
 use bytes::Bytes;
-use dolmen_mvcc::{Gap, PastFilter, RangeError, Reader, Thinning};
-use dolmen_node::{Backfill, Input, Past, Shrink};
+use dolmen_env::Mono;
+use dolmen_mvcc::{Gap, PastFilter, RangeError, Reader};
+use dolmen_node::services::history_backfill::{self, Transfer};
+use dolmen_node::services::history_size::{self, Round, SizeCheck};
+use dolmen_node::{Backfill, Handle, Input, Shrink};
+use dolmen_proto::dolmen::v1::PastPage;
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_revlog::Thinned;
 use dolmen_types::{KeyRange, Revision, error_chain};
@@ -21,35 +25,33 @@ pub(crate) const BUSY_KEY: &str = "lease";
 /// The beginning of a pod whose controller is of `apps/v1`.
 pub(crate) const CONTROLLED_POD: &[u8] = b"k8s\0\x12\x0f\x0a\x0d\x6a\x0b\x2a\x07apps/v1\x30\x01";
 
+/// The services wait for seconds and minutes, so their clock runs this many times as fast as the simulation.
+const CLOCK_RATE: u64 = 100;
+
 static ALL: KeyRange = KeyRange::From(Bytes::new());
 
 /// The state of the service between two steps.
 pub(crate) enum Upkeep {
     Idle,
-    /// Changes are counted, and versions have yet to be chosen.
-    Thinning(Box<Thinning>),
-    Copying(Transfer),
-}
-
-/// A backfill in progress.
-#[derive(Default)]
-pub(crate) struct Transfer {
-    source: usize,
-    /// The member's own floor.
-    to: i64,
-    /// The next page; `None` after the last one.
-    next: Option<Revision>,
-    /// The number of records that the store must have taken before the next step.
-    sent: u64,
-    /// The highest of all pages.
-    floor: i64,
-    thinned_to: i64,
-    routine_to: i64,
+    Checking {
+        check: SizeCheck,
+        limit: u64,
+    },
+    /// `freed` receives the node's answer to the last action.
+    Shrinking {
+        round: Box<Round>,
+        freed: Option<Receiver<u64>>,
+    },
+    Copying {
+        transfer: Box<Transfer>,
+        source: usize,
+    },
 }
 
 impl World {
     pub(crate) fn upkeep(&mut self, node: usize, epoch: u64) -> Result<(), String> {
         let member = &mut self.members[node];
+        let Some(own) = member.handle() else { return Ok(()) };
         let Some(running) = member.running.as_mut().filter(|_| !member.hit && self.phase != Phase::Fence) else {
             return Ok(());
         };
@@ -60,9 +62,10 @@ impl World {
                 Upkeep::Idle
             }),
             Some(Upkeep::Idle) if self.phase != Phase::Faults => return Ok(()),
-            Some(Upkeep::Idle) => self.begin_upkeep(node, &reader),
-            Some(Upkeep::Thinning(thinning)) => self.thin(node, thinning),
-            Some(Upkeep::Copying(transfer)) => self.copy(node, &reader, transfer),
+            Some(Upkeep::Idle) => self.begin_upkeep(node, &own),
+            Some(Upkeep::Checking { check, limit }) => Ok(self.check_size(&own, check, limit)),
+            Some(Upkeep::Shrinking { round, freed }) => self.shrink(node, &own, round, freed),
+            Some(Upkeep::Copying { transfer, source }) => self.copy(node, &own, transfer, source),
         };
         let next = self.unless_disk_trouble(node, next)?;
         let is_idle = matches!(next, Some(Upkeep::Idle));
@@ -84,92 +87,114 @@ impl World {
         }
     }
 
-    /// The store of a member that `node` can reach.
-    fn source(&self, node: usize, source: usize) -> Option<Reader> {
-        let member = &self.members[source];
-        Some(member.handle().filter(|_| !member.hit && !self.net.is_cut(node, source))?.reader())
+    fn upkeep_clock(&self) -> Mono {
+        Mono(self.queue.now * CLOCK_RATE)
     }
 
-    fn begin_upkeep(&mut self, node: usize, reader: &Reader) -> Result<Upkeep, RangeError> {
-        let (source, to) = (self.rng.below(self.plan.nodes as u64) as usize, reader.history_floor());
-        let has_more = |theirs: Reader| theirs.history_floor() < to && theirs.compact_revision() >= Some(to);
-        if reader.sizes().routine_to <= to && self.source(node, source).is_some_and(has_more) {
-            self.trace.note(self.queue.now, node as u8, "backfill", source as u64, to as u64);
-            self.input(node, Input::Backfill(Backfill::Begin));
-            let (next, sent) = (Some(Revision::default()), reader.backfill().0);
-            return Ok(Upkeep::Copying(Transfer { source, to, next, sent, ..Transfer::default() }));
-        }
-        let mut thinning = Box::new(reader.thinning(i64::MAX, self.rng.below(500)));
-        match self.rng.below(10) {
-            0 => {
-                let bytes = self.rng.below(reader.sizes().history_bytes + 1);
-                self.trace.note(self.queue.now, node as u8, "drop oldest", bytes, 0);
-                self.input(node, Input::Shrink(Shrink::DropOldest(bytes)));
+    /// Asks another member for a page of its history.
+    fn fetch(&mut self, node: usize, source: usize, from: Revision, to: i64) -> Result<PastPage, String> {
+        let theirs = self.peer(node, source).filter(|_| !self.members[source].hit).ok_or("no answer")?;
+        let bytes = self.rng.range(1 << 10, 32 << 10) as usize;
+        history_backfill::page(&theirs, from, to, bytes).map_err(|error| error_chain(&error))
+    }
+
+    fn begin_upkeep(&mut self, node: usize, own: &Handle) -> Result<Upkeep, RangeError> {
+        let (floor, size) = (own.reader().history_floor(), own.reader().sizes().history_bytes);
+        // A run is too short to fill a fixed limit often, so each attempt has its own.
+        let limit = size * self.rng.range(800, 1100) / 1000;
+        if history_backfill::is_needed(own, floor) && history_backfill::is_possible(own, floor) {
+            let others = self.others(node).into_iter();
+            let pages = others.filter_map(|other| Some((other, self.fetch(node, other, Revision::default(), 0).ok()?)));
+            if let Some((source, _)) = history_backfill::choose_source(pages.collect(), floor) {
+                self.trace.note(self.queue.now, node as u8, "backfill", source as u64, floor as u64);
+                let transfer = Transfer::new(own, floor, 4 * limit, self.rng.below(16 << 10) as usize);
+                return self.copy(node, own, Box::new(transfer), source);
             }
-            1..=3 => {
-                let (mut routine, mut chosen) = (thinning.routine(), Vec::new());
-                while !routine.choose(&mut chosen)? && chosen.is_empty() {}
+        }
+        Ok(self.check_size(own, SizeCheck::new(own, limit, self.upkeep_clock()), limit))
+    }
+
+    fn check_size(&self, own: &Handle, mut check: SizeCheck, limit: u64) -> Upkeep {
+        match check.step(own, self.upkeep_clock()) {
+            None => Upkeep::Checking { check, limit },
+            Some(true) => Upkeep::Idle,
+            Some(false) => Upkeep::Shrinking { round: Box::new(Round::new(own, limit, None)), freed: None },
+        }
+    }
+
+    fn shrink(
+        &mut self,
+        node: usize,
+        own: &Handle,
+        mut round: Box<Round>,
+        freed: Option<Receiver<u64>>,
+    ) -> Result<Upkeep, RangeError> {
+        match freed.as_ref().map(Receiver::try_recv) {
+            None => {}
+            Some(Ok(bytes)) => round.note_freed(own, bytes),
+            Some(Err(TryRecvError::Empty)) => return Ok(Upkeep::Shrinking { round, freed }),
+            Some(Err(TryRecvError::Disconnected)) => return Ok(Upkeep::Idle),
+        }
+        let (sender, receiver) = sync_channel(1);
+        let step = match round.step(own)? {
+            history_size::Action::Continue if self.rng.chance(700) => return self.shrink(node, own, round, None),
+            history_size::Action::Continue => return Ok(Upkeep::Shrinking { round, freed: None }),
+            history_size::Action::DropRoutine(chosen) => {
                 self.stats.routine += chosen.len() as u64;
                 self.trace.note(self.queue.now, node as u8, "drop routine", chosen.len() as u64, 0);
-                let step = if self.options.mutant == Some(Mutant::RoutineUnrecorded) {
-                    Shrink::Thin
-                } else {
-                    Shrink::DropRoutine
-                };
-                self.input(node, Input::Shrink(step(chosen, sync_channel(1).0)));
+                match self.options.mutant {
+                    Some(Mutant::RoutineUnrecorded) => Shrink::Thin(chosen, sender),
+                    _ => Shrink::DropRoutine(chosen, sender),
+                }
             }
-            4..=6 => {
-                while !thinning.count()? {}
-                return Ok(Upkeep::Thinning(thinning));
+            history_size::Action::Thin(mut chosen) => {
+                if self.options.mutant == Some(Mutant::ThinLastVersion) {
+                    chosen.extend(chosen.last().map(|last| Thinned { rev: Revision::new(last.by, 0), by: last.by }));
+                }
+                self.stats.thinned += chosen.len() as u64;
+                self.trace.note(self.queue.now, node as u8, "thin", chosen.len() as u64, 0);
+                Shrink::Thin(chosen, sender)
             }
-            _ => {}
-        }
-        Ok(Upkeep::Idle)
+            history_size::Action::DropOldest(bytes) => {
+                self.trace.note(self.queue.now, node as u8, "drop oldest", bytes, 0);
+                self.input(node, Input::Shrink(Shrink::DropOldest(bytes)));
+                return Ok(Upkeep::Idle);
+            }
+        };
+        self.input(node, Input::Shrink(step));
+        Ok(Upkeep::Shrinking { round, freed: Some(receiver) })
     }
 
-    fn thin(&mut self, node: usize, mut thinning: Box<Thinning>) -> Result<Upkeep, RangeError> {
-        if !thinning.next_rank() {
-            return Ok(Upkeep::Idle);
+    /// Carries out the actions of a transfer, up to one that takes time.
+    fn copy(
+        &mut self,
+        node: usize,
+        own: &Handle,
+        mut transfer: Box<Transfer>,
+        source: usize,
+    ) -> Result<Upkeep, RangeError> {
+        use history_backfill::{Action, Input as Outcome};
+        let mut outcome = Outcome::Continue;
+        loop {
+            outcome = match transfer.step(own, self.upkeep_clock(), outcome) {
+                Action::Send(mut step) => {
+                    if let (Backfill::End(past), Some(Mutant::BackfillHidesGaps)) = (&mut step, self.options.mutant) {
+                        (past.thinned_to, past.routine_to) = (0, 0);
+                    }
+                    self.input(node, Input::Backfill(step));
+                    return Ok(Upkeep::Copying { transfer, source });
+                }
+                Action::Sleep(_) => return Ok(Upkeep::Copying { transfer, source }),
+                Action::Fetch { from, to } => Outcome::Page(self.fetch(node, source, from, to)),
+                Action::FindDeaths { floor } => Outcome::Deaths(own.reader().deaths(floor)?),
+                Action::Done(result) => {
+                    self.stats.backfills += u64::from(result.is_ok());
+                    self.trace.say(self.queue.now, || format!("n{node} ends its backfill: {result:?}"));
+                    self.trace.note(self.queue.now, node as u8, "backfilled", result.unwrap_or(0) as u64, 0);
+                    return Ok(Upkeep::Idle);
+                }
+            };
         }
-        let mut chosen = Vec::new();
-        while !thinning.choose(&mut chosen)? && chosen.is_empty() {}
-        if self.options.mutant == Some(Mutant::ThinLastVersion) {
-            chosen.extend(chosen.last().map(|last| Thinned { rev: Revision::new(last.by, 0), by: last.by }));
-        }
-        self.stats.thinned += chosen.len() as u64;
-        self.trace.note(self.queue.now, node as u8, "thin", chosen.len() as u64, 0);
-        self.input(node, Input::Shrink(Shrink::Thin(chosen, sync_channel(1).0)));
-        Ok(Upkeep::Thinning(thinning))
-    }
-
-    fn copy(&mut self, node: usize, reader: &Reader, mut transfer: Transfer) -> Result<Upkeep, RangeError> {
-        let (taken, waiting) = reader.backfill();
-        if taken < transfer.sent || waiting > 0 {
-            return Ok(Upkeep::Copying(transfer));
-        }
-        let bytes = self.rng.range(1 << 10, 32 << 10) as usize;
-        let asked = transfer.next.zip(self.source(node, transfer.source));
-        let page = asked.and_then(|(from, source)| source.superseded(from, transfer.to, bytes).ok());
-        if let Some(page) = page.filter(|page| page.floor < transfer.to && page.compact_revision >= transfer.to) {
-            (transfer.next, transfer.floor) = (page.next, transfer.floor.max(page.floor));
-            if self.options.mutant != Some(Mutant::BackfillHidesGaps) {
-                transfer.thinned_to = transfer.thinned_to.max(page.complete_floor);
-                transfer.routine_to = transfer.routine_to.max(page.routine_to);
-            }
-            transfer.sent += page.records.len() as u64;
-            let records = page.records.into_iter().rev();
-            let records = records.filter_map(|(rev, tombstone, payload)| dolmen_mvcc::record(rev, tombstone, payload));
-            self.input(node, Input::Backfill(Backfill::Records(records.collect())));
-            return Ok(Upkeep::Copying(transfer));
-        }
-        let Transfer { to, next, floor, thinned_to, routine_to, .. } = transfer;
-        let floor = next.is_none().then_some(floor);
-        self.stats.backfills += u64::from(floor.is_some());
-        self.trace.note(self.queue.now, node as u8, "backfilled", floor.unwrap_or(0) as u64, thinned_to as u64);
-        let deaths = reader.deaths(floor.unwrap_or(to))?;
-        let past = Past { deaths, floor, thinned_to, routine_to, times: Vec::new(), purges: Vec::new() };
-        self.input(node, Input::Backfill(Backfill::End(Box::new(past))));
-        Ok(Upkeep::Idle)
     }
 
     /// Compares a compacted state of a member, and the changes since, with the model.

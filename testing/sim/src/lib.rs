@@ -23,7 +23,7 @@
 //! `swapped_log`.
 //!
 //! Simulated: time, with a clock rate per member; the network; disks; processes. Real: node, raft, WAL, store, key space,
-//! leases and watch hub. Not covered: gRPC, the peer protocol, threads.
+//! leases, watch hub, and the decisions of these services. Not covered: gRPC, the peer protocol, threads.
 //!
 //! [`statefulset`] is a second, coarser simulation: of members that manage their own membership on Kubernetes.
 
@@ -31,6 +31,7 @@
 
 mod clients;
 mod connections;
+mod disk_service;
 mod disks;
 mod ending;
 mod faults;
@@ -48,6 +49,7 @@ mod plan;
 mod queue;
 mod rescue;
 mod roster;
+mod service_calls;
 mod space;
 pub mod statefulset;
 mod swapped_log;
@@ -162,7 +164,7 @@ pub struct Stats {
     /// Numbers of records that were chosen for thinning, and as routine.
     pub thinned: u64,
     pub routine: u64,
-    /// Number of backfills that received all pages.
+    /// Number of backfills that have extended a history.
     pub backfills: u64,
     /// Number of gaps that reads of the history have reported.
     pub gaps: u64,
@@ -186,6 +188,14 @@ pub struct Stats {
     pub ballast_full: u64,
     pub ballast_critical: u64,
     pub ballast_exhausted: u64,
+    /// Number of decisions on a full disk that used answers which were no longer true.
+    pub stale_rounds: u64,
+    /// How often a store that waited for space has counted as exhausted.
+    pub stuck_stores: u64,
+    /// How often a member has begun to ask for the alarm NOSPACE.
+    pub disk_alarms: u64,
+    /// How often a shadow has stopped following for lack of space.
+    pub shadows_out: u64,
     /// Number of log segments that were begun without room for a whole one.
     pub small_segments: u64,
     /// Numbers of starts on a full disk that succeeded, and that failed with little or no ballast.
@@ -253,6 +263,10 @@ impl AddAssign<&Self> for Stats {
         self.ballast_full += other.ballast_full;
         self.ballast_critical += other.ballast_critical;
         self.ballast_exhausted += other.ballast_exhausted;
+        self.stale_rounds += other.stale_rounds;
+        self.stuck_stores += other.stuck_stores;
+        self.disk_alarms += other.disk_alarms;
+        self.shadows_out += other.shadows_out;
         self.small_segments += other.small_segments;
         self.full_starts += other.full_starts;
         self.failed_full_starts += other.failed_full_starts;

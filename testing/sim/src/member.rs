@@ -7,20 +7,21 @@ use std::sync::Arc;
 use dolmen_env::{Disk, DiskLock, Mono, SimDisk};
 use dolmen_machine::is_disk_full;
 use dolmen_node::{
-    Bootstrap, Config, DeferrableInputs, DiskSpace, Handle, Input, Layout, Member as Peer, Node, StartError,
-    StartOptions,
+    Bootstrap, Config, DeferrableInputs, Handle, Input, Layout, Member as Peer, Node, StartError, StartOptions,
 };
 use dolmen_proto::raftpb::{Entry, Message};
 use dolmen_types::{ClusterId, Index, MemberId, error_chain};
 use dolmen_wal::{WalError, WalOptions};
 
 use crate::connections::Connections;
+use crate::disk_service::DiskService;
 use crate::fences::Comparisons;
 use crate::history::Upkeep;
 use crate::mutants::{self, Mutant, ShiftingDisk};
 use crate::plan::{LOG_VOLUME, MS, Plan};
 use crate::queue::NEVER;
 use crate::roster::Roster;
+use crate::service_calls::Calls;
 use crate::space::{Space, Storage};
 use crate::threads::{HashThread, HistoryThread, LogThread, StoreThread};
 
@@ -54,6 +55,8 @@ pub(crate) struct Running {
     pub passed_on: Option<Message>,
     /// Local time at which it found damage as the leader and began to transfer leadership.
     pub leaving: Option<Mono>,
+    pub calls: Calls,
+    pub disk_service: DiskService,
     pub comparisons: Comparisons,
     /// What is being done to its history.
     pub upkeep: Option<Upkeep>,
@@ -152,7 +155,8 @@ impl Member {
 
     /// Whether the server has opened its client port, and has not suspended it.
     pub fn serves(&self) -> bool {
-        self.handle().is_some_and(|handle| handle.is_published()) && self.room() != DiskSpace::Out
+        let is_suspended = self.running.as_ref().is_some_and(|running| running.disk_service.is_suspended);
+        self.handle().is_some_and(|handle| handle.is_published()) && !is_suspended
     }
 
     /// Makes the faults permanent that it has now.
@@ -317,7 +321,9 @@ impl Member {
             seen,
             passed_on: None,
             leaving: None,
-            comparisons: Comparisons::default(),
+            calls: Calls::default(),
+            disk_service: DiskService::default(),
+            comparisons: Comparisons::new(self.epoch << 8 | at as u64),
             upkeep: None,
         }));
         Ok(())

@@ -87,6 +87,12 @@ pub enum Mutant {
     ServeAtOnce,
     /// Little free space suspends a member, although no allocation has failed.
     ForecastSuspends,
+    /// A member that asks for the alarm NOSPACE ignores later rounds of answers.
+    VerdictKept,
+    /// A store that waits for space goes unnoticed.
+    StuckStoreServes,
+    /// A shadow treats a short disk as a member does.
+    ShadowAsMember,
     /// The log and the store get nothing of the ballast.
     BallastUnused,
     /// A log on its own volume spends the ballast of the store.
@@ -130,6 +136,9 @@ impl PlantedBug for Mutant {
         Self::RefusedStaysQueued,
         Self::ServeAtOnce,
         Self::ForecastSuspends,
+        Self::VerdictKept,
+        Self::StuckStoreServes,
+        Self::ShadowAsMember,
         Self::BallastUnused,
         Self::WrongBallast,
         Self::LogUnchecked,
@@ -169,6 +178,9 @@ impl PlantedBug for Mutant {
             Self::RefusedStaysQueued => "refused-stays-queued",
             Self::ServeAtOnce => "serve-at-once",
             Self::ForecastSuspends => "forecast-suspends",
+            Self::VerdictKept => "verdict-kept",
+            Self::StuckStoreServes => "stuck-store-serves",
+            Self::ShadowAsMember => "shadow-as-member",
             Self::BallastUnused => "ballast-unused",
             Self::WrongBallast => "wrong-ballast",
             Self::LogUnchecked => "log-unchecked",

@@ -48,6 +48,8 @@ pub(crate) enum FaultKind {
     NoSpace,
     /// The disk reports little free space for a while, but no allocation fails.
     LowDisk,
+    /// What the ballast frees goes to root's reserve for a while, so the store waits for space.
+    RootReserve,
     /// A disk call fails.
     Eio,
     /// The power fails during one of the next disk calls.
@@ -94,6 +96,8 @@ pub(crate) struct Plan {
     pub wal_segment_bytes: u64,
     /// The size of each ballast file; 0 for none.
     pub ballast_bytes: u64,
+    /// Whether learners, and the only member of a cluster, follow a shadow's rules for the disk.
+    pub shadows: bool,
     pub log: dolmen_revlog::Options,
     pub lease: dolmen_lease::Config,
     pub apply_bytes: usize,
@@ -230,10 +234,14 @@ impl Plan {
         self
     }
 
-    /// Draws the size of the ballast: from less than a segment to several.
+    /// Draws the size of the ballast: from less than a segment to several. Also draws the special cases of a full disk.
     pub fn with_ballast(mut self, mut rng: Rng) -> Self {
         if rng.chance(850) {
             self.ballast_bytes = rng.range(4 << 10, 8 << 10) << rng.below(4);
+        }
+        self.shadows = rng.chance(400);
+        if self.faults.contains(&FaultKind::NoSpace) && rng.chance(400) {
+            self.faults.push(FaultKind::RootReserve);
         }
         self
     }
@@ -344,6 +352,7 @@ impl Plan {
             log_disk_bytes: if rng.chance(500) { 0 } else { rng.range(16 << 10, 256 << 10) },
             wal_segment_bytes: rng.range(2 << 10, 24 << 10),
             ballast_bytes: 0,
+            shadows: false,
             log,
             lease,
             // Usually only a few keys per turn, so that requests are applied in slices.

@@ -1,7 +1,8 @@
-//! Shortage of space: disks that are full or only appear to be, and what the server's service `disk` does about them.
+//! Shortage of space: disks that are full or only appear to be, and their measurement for [`crate::disk_service`].
 //!
 //! A simulated thread cannot wait inside an allocation. Where a real one would, the allocation fails, and the process ends
-//! and restarts. Any other end of a process on a full disk is a failure of the run.
+//! and restarts. Any other end of a process on a full disk is a failure of the run. Only while freed blocks go to root's
+//! reserve does the store's thread wait: its job then does not end.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,12 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use dolmen_env::{Attachment, BallastDisk, BallastLevel, Disk, DiskFile, DiskLock, OpenMode, ShortageHandler, SimDisk};
-use dolmen_node::{
-    DiskSpace, Handle, Input, LeaderReply, LogRetention, OtherVoter, PeerSpace, ReplyAddress, Request, Submission,
-};
+use dolmen_node::DiskSpace;
+use dolmen_node::services::disk::{Measurement, Volume};
 
 use crate::clients::What;
-use crate::fences::SERVICES;
 use crate::member::Member;
 use crate::mutants::Mutant;
 use crate::plan::{LOG_VOLUME, MS};
@@ -33,6 +32,8 @@ pub(crate) struct Space {
     /// Until this time, the disk reports no more than `low_free` as free, and allocates whatever is asked.
     pub low_until: u64,
     low_free: u64,
+    /// Until this time, freed blocks go to root's reserve, and the store's thread waits for space.
+    pub reserved_until: u64,
 }
 
 impl Space {
@@ -49,7 +50,6 @@ pub(crate) struct Storage {
     underreporting: Arc<UnderreportingDisk>,
     shortage: Arc<Shortage>,
     next_check: u64,
-    peers: PeerSpace,
     /// [`Member::has_run_out_of_space`] held before a refill.
     has_run_out: bool,
 }
@@ -65,15 +65,7 @@ impl Storage {
         }
         let disk =
             Arc::new(BallastDisk::new(underreporting.clone(), ballasts.clone(), ballast_bytes, shortage.clone()));
-        Self {
-            disk,
-            ballasts,
-            underreporting,
-            shortage,
-            next_check: now,
-            peers: PeerSpace::default(),
-            has_run_out: false,
-        }
+        Self { disk, ballasts, underreporting, shortage, next_check: now, has_run_out: false }
     }
 
     /// Whether a real thread would have waited for space since the last call.
@@ -197,6 +189,13 @@ impl World {
         self.trace.note(self.queue.now, node as u8, "low disk", free, until);
     }
 
+    /// Lets root's reserve take whatever the ballast of the store frees, for a while.
+    pub(crate) fn reserve_for_root(&mut self, node: usize) {
+        let until = self.queue.now + self.rng.range(100 * MS, 3000 * MS) * self.plan.stretch;
+        self.members[node].space.reserved_until = until;
+        self.trace.note(self.queue.now, node as u8, "root's reserve", 0, until);
+    }
+
     fn warning_level(&self) -> u64 {
         6 * self.plan.wal_segment_bytes
     }
@@ -224,122 +223,45 @@ impl World {
             member.make_room();
         }
         let max_free = member.max_reported_free(now);
-        let Some(storage) = member.running.as_mut().map(|running| &mut running.storage) else { return Ok(()) };
+        let Some(running) = &mut member.running else { return Ok(()) };
+        let storage = &mut running.storage;
         storage.has_run_out = has_run_out;
-        if !storage.shortage.has_changed.swap(false, Relaxed) && now < storage.next_check {
+        if running.disk_service.is_busy
+            || !storage.shortage.has_changed.swap(false, Relaxed) && now < storage.next_check
+        {
             return Ok(());
         }
         storage.next_check = now + self.plan.election_timeout();
         storage.underreporting.max_free.store(max_free, Relaxed);
-        let (disk, layout) = (storage.disk.clone(), &member.layout);
-        let measure = |dir: &Path| io::Result::Ok(Volume { free: disk.free_bytes(dir)?, ballast: disk.level_in(dir) });
-        match disk.refill().and_then(|()| Ok((measure(&layout.member)?, measure(&layout.wal)?))) {
-            Ok((store, log)) => self.decide_room(node, store, log),
-            Err(_) if member.disk_trouble && !member.disk.crashed() => {}
-            Err(error) => return self.broken(node, &format!("cannot refill the ballast: {error}")),
-        }
-        Ok(())
-    }
-
-    fn decide_room(&mut self, node: usize, store: Volume, log: Volume) {
-        let Some(own) = self.members[node].handle() else { return };
-        let is_low = |volume: Volume| volume.free < self.warning_level();
-        own.set_history_share(if is_low(store) || store.ballast != BallastLevel::Intact { 0 } else { 1000 });
-        own.set_log_retention(LogRetention::decide(is_low(log), log.ballast));
-        let is_low = is_low(store) || is_low(log);
-        let level = store.ballast.max(log.ballast);
-        let (others, leader) = self.ask_voters(node, &own);
-        let Some(running) = self.members[node].running.as_mut() else { return };
-        let judged: Vec<OtherVoter> = others.iter().map(|(_, voter)| *voter).collect();
-        let peers = &mut running.storage.peers;
-        *peers = if is_low || level != BallastLevel::Intact {
-            peers.after(&judged, own.members().voters().count(), leader)
-        } else {
-            PeerSpace::default()
-        };
-        let was = own.disk_space();
-        let mut room = DiskSpace::decide(was, is_low, level, *peers);
-        if is_low && self.options.mutant == Some(Mutant::ForecastSuspends) {
-            room = DiskSpace::Out;
-        }
-        if (room, level) != (was, own.ballast_level()) {
-            self.trace.note(self.queue.now, node as u8, "room", room as u64, level as u64);
-            self.count_change(&own, room, level);
-        }
-        own.set_ballast_level(level);
-        own.set_disk_space(room, 0);
-        if room == DiskSpace::Out {
-            self.drop_watches(node);
-        }
-        if own.status().is_leader() && (room == DiskSpace::Out || level >= BallastLevel::Critical) {
-            self.hand_over_for_space(node, &others, room);
+        let (disk, may_fail) = (storage.disk.clone(), member.disk_trouble);
+        match disk.refill().and_then(|()| self.measure(node, &disk)) {
+            Ok(measured) => self.step_disk(node, measured),
+            Err(_) if may_fail && !self.members[node].disk.crashed() => Ok(()),
+            Err(error) => self.broken(node, &format!("cannot refill the ballast: {error}")),
         }
     }
 
-    fn hand_over_for_space(&mut self, node: usize, others: &[(usize, OtherVoter)], room: DiskSpace) {
-        let select = |is_fit: fn(OtherVoter) -> bool| -> Vec<usize> {
-            others.iter().filter(|(_, voter)| is_fit(*voter)).map(|(other, _)| *other).collect()
+    fn measure(&self, node: usize, disk: &BallastDisk) -> io::Result<Measurement> {
+        let member = &self.members[node];
+        let volume = |dir: &Path| -> io::Result<Volume> {
+            let is_low = disk.free_bytes(dir)? < self.warning_level();
+            Ok(Volume { is_low, lacks_inodes: false, ballast: disk.level_in(dir) })
         };
-        let mut successors = select(OtherVoter::can_commit);
-        if successors.is_empty() && room == DiskSpace::Out {
-            successors = select(|voter| voter.keeps_up);
+        let (mut store, log) = (volume(&member.layout.member)?, volume(&member.layout.wal)?);
+        let is_reserved = self.queue.now < member.space.reserved_until;
+        if is_reserved {
+            store.ballast = store.ballast.max(BallastLevel::InUse);
         }
-        if successors.is_empty() {
-            return;
-        }
-        // The service tries them in turn, and the node gives each a request timeout.
-        let since = self.members[node].clock(self.queue.now);
-        let successor = successors[(since.0 / self.plan.request_timeout()) as usize % successors.len()];
-        // The service asks the node directly, also before the member serves clients. Nobody waits for this slot.
-        let request = Request::MoveLeader { target: self.members[successor].id };
-        let completion = ReplyAddress { runtime: SERVICES, slot: u64::MAX };
-        self.input(node, Input::Submit(Submission { request, completion, since }));
+        Ok(Measurement {
+            store,
+            log,
+            ballast: store.ballast.max(log.ballast),
+            has_waiting_thread: is_reserved && member.running.as_ref().is_some_and(|running| running.store.at_work),
+            for_history: if store.is_low { 0 } else { 1000 },
+            // Only the transport reads this.
+            for_snapshot: 0,
+        })
     }
-
-    fn count_change(&mut self, own: &Handle, room: DiskSpace, level: BallastLevel) {
-        let enters = |counted| u64::from(room == counted && own.disk_space() != counted);
-        self.stats.room_low += enters(DiskSpace::Low);
-        self.stats.room_needed += enters(DiskSpace::Needed);
-        self.stats.room_out += enters(DiskSpace::Out);
-        let rises_to = |counted| u64::from(level == counted && own.ballast_level() < counted);
-        self.stats.ballast_in_use += rises_to(BallastLevel::InUse);
-        self.stats.ballast_full += rises_to(BallastLevel::Full);
-        self.stats.ballast_critical += rises_to(BallastLevel::Critical);
-    }
-
-    /// What one round of questions shows about each other voter.
-    fn ask_voters(&self, node: usize, own: &Handle) -> (Vec<(usize, OtherVoter)>, LeaderReply) {
-        let answer = |other: usize| {
-            let member = &self.members[other];
-            let is_heard = self.net.connects(node, other) && member.paused_until <= self.queue.now;
-            member.handle().filter(|_| other == node || is_heard)
-        };
-        let leader = own.status().leader.and_then(|id| self.cluster.position(id.get())).and_then(answer);
-        let keeps_up = |other: usize| {
-            let leader = leader.as_ref().filter(|leader| leader.status().is_leader());
-            leader.is_none_or(|leader| leader.keeps_up_with_leader(self.members[other].id))
-        };
-        let judge = |other: usize| OtherVoter {
-            lacks_room: answer(other).is_some_and(|theirs| theirs.ballast_level() != BallastLevel::Intact),
-            keeps_up: keeps_up(other),
-        };
-        let members = own.members();
-        let voters = members.voters().filter_map(|voter| self.cluster.position(voter.id.get()));
-        let others = voters.filter(|other| *other != node).map(|other| (other, judge(other))).collect();
-        let reply = match leader {
-            _ if own.status().is_leader() => LeaderReply::Own,
-            Some(_) => LeaderReply::Judged,
-            None => LeaderReply::Silent,
-        };
-        (others, reply)
-    }
-}
-
-/// The state of the store's or the log's volume.
-#[derive(Clone, Copy)]
-struct Volume {
-    free: u64,
-    ballast: BallastLevel,
 }
 
 /// A disk that may have more space than it reports, as ext4 has for root.

@@ -210,7 +210,7 @@ enum Ran {
 pub(crate) struct StoreThread {
     pub syncs: Syncs,
     queue: VecDeque<StoreWork>,
-    at_work: bool,
+    pub at_work: bool,
 }
 
 impl StoreThread {

@@ -6,17 +6,17 @@ use std::path::Path;
 use dolmen_bolt::{BoltWriter, Source, WriteError};
 use dolmen_env::{Disk, Need};
 use dolmen_machine::snapshot_stream;
-use dolmen_node::{DiskSpace, Effects, Input, Output, ReceivedSnapshot, StopReason, StoreBuilder};
+use dolmen_node::{DiskSpace, Effects, Input, Output, ReceivedSnapshot, Reply, StopReason, StoreBuilder};
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::error_chain;
 
 use crate::clients::ANSWERS;
-use crate::fences::SERVICES;
 use crate::invariants::crc;
 use crate::mutants::Mutant;
 use crate::net::kind;
 use crate::plan::{MS, US};
 use crate::queue::NEVER;
+use crate::service_calls::SERVICES;
 use crate::world::{Event, World};
 
 impl World {
@@ -163,7 +163,7 @@ impl World {
                     for (slot, reply) in batch {
                         match runtime {
                             ANSWERS => self.node_replied(node, slot as usize, reply)?,
-                            SERVICES => self.service_replied(node, slot, &reply)?,
+                            SERVICES => self.call_ended(node, slot, matches!(reply, Reply::ReadReady(Ok(()))))?,
                             _ => self.watch_ready(node, slot as usize),
                         }
                     }

@@ -15,7 +15,8 @@ use dolmen_proto::raftpb::Message;
 use dolmen_types::{Index, LeaseId, MemberId, Revision, Term};
 
 use crate::clients::{Client, Floor, Issued, ReadAnswer, client};
-use crate::fences::{Answers, Cause};
+use crate::disk_service::DiskEvent;
+use crate::fences::{Cause, CompareEvent};
 use crate::leases::LeaseTrack;
 use crate::liveness::Liveness;
 use crate::member::{Cluster, Member};
@@ -117,16 +118,23 @@ pub(crate) enum Event {
         node: usize,
         epoch: u64,
     },
-    /// A member begins to compare itself with the others.
+    /// The next step of comparing a member with the others.
     Compare {
         node: usize,
         epoch: u64,
+        event: CompareEvent,
     },
-    /// Their answers arrive.
-    Compared {
+    /// The next step of a member's service `disk`.
+    Disk {
         node: usize,
         epoch: u64,
-        answers: Box<Answers>,
+        event: DiskEvent,
+    },
+    /// A service stops waiting for its node's reply.
+    CallTimeout {
+        node: usize,
+        epoch: u64,
+        slot: u64,
     },
     Restart(usize),
     /// Other members tell this one that it was removed.
@@ -382,8 +390,9 @@ impl World {
             | Event::Finish { node, epoch, .. }
             | Event::Drain { node, epoch, .. }
             | Event::Upkeep { node, epoch }
-            | Event::Compare { node, epoch }
-            | Event::Compared { node, epoch, .. }
+            | Event::Compare { node, epoch, .. }
+            | Event::Disk { node, epoch, .. }
+            | Event::CallTimeout { node, epoch, .. }
             | Event::Hung { node, epoch, .. }
             | Event::Voted { node, epoch } => Some((*node, *epoch)),
             _ => None,
@@ -408,11 +417,9 @@ impl World {
             // The model does not know what a diverged member answers.
             Event::Arrive { .. } | Event::Watch(_) | Event::WatchAct(_) if self.phase == Phase::Fence => Ok(()),
             Event::Upkeep { node, epoch } => self.upkeep(node, epoch),
-            Event::Compare { node, epoch } => {
-                self.compare(node, epoch);
-                Ok(())
-            }
-            Event::Compared { node, answers, .. } => self.compared(node, *answers),
+            Event::Compare { node, event, .. } => self.compare(node, event),
+            Event::Disk { node, event, .. } => self.disk_event(node, event),
+            Event::CallTimeout { node, slot, .. } => self.call_ended(node, slot, false),
             Event::Tick { node, .. } => {
                 self.connect(node);
                 self.turn(node)

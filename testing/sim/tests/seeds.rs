@@ -1,6 +1,6 @@
 //! Fixed seeds that must pass, and runs that must repeat.
 
-use dolmen_sim::{Options, Stats, run, statefulset};
+use dolmen_sim::{Mutant, Options, Stats, run, statefulset};
 
 #[test]
 fn fifty_seeds_keep_every_promise() {
@@ -32,6 +32,10 @@ fn fifty_seeds_keep_every_promise() {
             total.ballast_full,
             total.ballast_critical,
             total.ballast_exhausted,
+            total.stale_rounds,
+            total.stuck_stores,
+            total.disk_alarms,
+            total.shadows_out,
             total.small_segments,
             total.full_starts,
         ];
@@ -48,6 +52,20 @@ fn fifty_seeds_keep_every_promise() {
         }
     }
     panic!("a situation hardly occurs: {total}");
+}
+
+#[test]
+fn planted_bugs_in_the_disk_service_are_found() {
+    // Each search begins at a seed that is known to find the bug, and continues if the plans have changed since.
+    for (mutant, first, symptom) in [
+        (Mutant::VerdictKept, 198, "asks for the alarm without evidence"),
+        (Mutant::StuckStoreServes, 18, "its store is stuck"),
+        (Mutant::ShadowAsMember, 100, "is a shadow"),
+    ] {
+        let options = Options { mutant: Some(mutant), ..Options::default() };
+        let failure = (first..2000).find_map(|seed| run(seed, &options).failure).map(|failure| failure.what);
+        assert!(failure.as_ref().is_some_and(|what| what.contains(symptom)), "{mutant:?}: {failure:?}");
+    }
 }
 
 #[test]

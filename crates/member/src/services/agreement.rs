@@ -24,7 +24,8 @@ use std::time::{Duration, Instant};
 
 use dolmen_api::ExtraMetrics;
 use dolmen_api::prometheus::Type;
-use dolmen_fence::agreement::{self, Findings, Outcome, SnapshotGuard, Subject};
+use dolmen_fence::agreement::{self, Action, Input, Monitor, Outcome, Subject};
+use dolmen_fence::key_hashes::{self, Answer, Comparison};
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Agreement, Handle};
 use dolmen_transport::ext::{CHAIN_PATH, ChainReport};
@@ -37,32 +38,28 @@ use crate::peers::requests::PeerReply;
 
 /// Pause between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// `HashKV` may use at most 1/`HASH_SHARE` of this member's time, including the hashes that other members request.
-const HASH_SHARE: u32 = 100;
 
 /// Compares states until the member stops.
 pub async fn run(services: Services) {
-    SnapshotGuard::start(&services.node);
     // Each comparison has its own pace: `HashKV` may take a minute, which the running hashes must not wait for.
-    let (found, outcomes) = mpsc::channel(1);
+    let (found, inputs) = mpsc::channel(1);
     let entries = async {
-        let mut guard = SnapshotGuard::default();
         loop {
             tokio::time::sleep(INTERVAL).await;
-            for outcome in compare_chains(&services, &mut guard).await {
-                let _outvoted = found.send(outcome).await;
-            }
+            let _outvoted = found.send(ask_for_points(&services).await).await;
         }
     };
     let keys = async {
-        let mut hashes = Hashes { due: Instant::now(), agreed: None, differed: false };
+        let (mut comparison, start) = (Comparison::default(), Instant::now());
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let _outvoted = found.send((Subject::Keys, hashes.compare(&services).await)).await;
+            if let Some(outcome) = compare_keys(&services, &mut comparison, start.elapsed()).await {
+                let _outvoted = found.send(Input::Keys(outcome)).await;
+            }
         }
     };
     tokio::select! {
-        () = until_outvoted(&services, outcomes) => {}
+        () = until_outvoted(&services, inputs) => {}
         () = entries => {}
         () = keys => {}
     }
@@ -73,19 +70,24 @@ pub async fn run(services: Services) {
     }
 }
 
-/// Acts on the results of all comparisons. Being outvoted is final: no later result lets the member serve again.
-async fn until_outvoted(services: &Services, mut outcomes: mpsc::Receiver<(Subject, Option<Outcome>)>) {
-    let mut findings = Findings::default();
+/// Acts on the results of all comparisons.
+async fn until_outvoted(services: &Services, mut inputs: mpsc::Receiver<Input>) {
+    let mut monitor = Monitor::default();
+    carry_out(services, monitor.step(&services.node, Input::Start)).await;
     while !services.node.agreement().is_fenced()
-        && let Some((subject, outcome)) = outcomes.recv().await
+        && let Some(input) = inputs.recv().await
     {
-        let Some(outcome) = outcome.and_then(|outcome| findings.note(subject, outcome)) else { continue };
-        log(subject, &outcome);
-        if let Outcome::Outvoted(majority) = &outcome {
-            services.hand_over(majority).await;
-        }
-        if let Some(agreement) = outcome.agreement() {
-            services.node.set_agreement(agreement);
+        carry_out(services, monitor.step(&services.node, input)).await;
+    }
+}
+
+async fn carry_out(services: &Services, actions: Vec<Action>) {
+    for action in actions {
+        match action {
+            Action::WithholdSnapshots(withholds) => services.node.withhold_snapshots(withholds),
+            Action::Report(subject, outcome) => log(subject, &outcome),
+            Action::HandOver(majority) => services.hand_over(&majority).await,
+            Action::SetAgreement(agreement) => services.node.set_agreement(agreement),
         }
     }
 }
@@ -125,67 +127,37 @@ fn log(subject: Subject, outcome: &Outcome) {
     }
 }
 
-/// Compares the running hashes, and the revisions.
-async fn compare_chains(services: &Services, guard: &mut SnapshotGuard) -> [(Subject, Option<Outcome>); 2] {
+/// Asks the others for their running hashes and revisions.
+async fn ask_for_points(services: &Services) -> Input {
     let points = |reply: PeerReply| reply.decode::<ChainReport>().unwrap_or_default().points;
-    let theirs: Vec<_> =
-        services.ask_others(CHAIN_PATH).await.into_iter().map(|(id, reply)| (id, points(reply))).collect();
-    // Read after the others have responded: this member has most likely applied what they had by then.
-    guard.update(&services.node, &theirs);
-    agreement::compare_chains(&services.node, &theirs)
+    Input::Points(services.ask_others(CHAIN_PATH).await.into_iter().map(|(id, reply)| (id, points(reply))).collect())
 }
 
-/// The comparison of `HashKV`.
-struct Hashes {
-    /// The earliest time for the next one.
-    due: Instant,
-    /// The revision and compact revision at which all members last agreed.
-    agreed: Option<(i64, Option<i64>)>,
-    /// Whether the last result was a difference.
-    differed: bool,
-}
-
-impl Hashes {
-    /// Compares `HashKV` at this member's revision or an earlier one, if enough time has passed since the last one.
-    async fn compare(&mut self, services: &Services) -> Option<Outcome> {
-        if Instant::now() < self.due || services.others().is_empty() {
-            return None;
-        }
-        let reader = services.node.reader();
-        let stands = (reader.revision(), reader.compact_revision());
-        if self.agreed == Some(stands) {
-            return None;
-        }
-        let now = Instant::now();
-        let (own, round) = hash(services, 0).await;
-        // A hash that fails on a damaged record has read the store up to there, so it counts too.
-        self.due = now + HASH_SHARE * round;
-        let mut own = own?;
-        let mut answers = services.hashes_of_others(own.hash_revision, round).await;
-        if 2 * answers.iter().filter(|(_, answer)| *answer == Err(NoHash::Behind)).count() > answers.len() {
-            // If this member's data is ahead, they may never reach its revision. Compare at one that they have.
-            self.due += 2 * HASH_SHARE * round;
-            let newest = services.hashes_of_others(0, round).await;
-            let common = newest.into_iter().filter_map(|(_, answer)| Some(answer.ok()?.hash_revision)).min()?;
-            own = hash(services, common).await.0?;
-            answers = services.hashes_of_others(common, round).await;
-        }
-        let others = answers.len();
-        let theirs: Vec<_> = answers.into_iter().filter_map(|(id, answer)| Some((id, answer.ok()?))).collect();
-        let outcome = agreement::compare_hashes(&services.node, &own, &theirs)?;
-        if outcome.differs() && !self.differed {
-            // The pause is minutes for a large store, in which a member that is wrong would continue serving.
-            self.due = now;
-        }
-        self.differed = outcome.differs();
-        let all = outcome == Outcome::Same(others);
-        self.agreed = (all && own.hash_revision == stands.0).then_some(stands);
-        Some(outcome)
+/// Runs one round of the comparison of `HashKV`.
+async fn compare_keys(services: &Services, comparison: &mut Comparison, now: Duration) -> Option<Outcome> {
+    let mut input = key_hashes::Input::Begin { now };
+    loop {
+        input = match comparison.step(&services.node, input) {
+            key_hashes::Action::Hash { revision } => hash(services, revision).await,
+            key_hashes::Action::Ask { revision, work } => {
+                let replies = services.hashes_of_others(revision, work).await;
+                key_hashes::Input::Answers(replies.into_iter().map(|(id, reply)| (id, answer(reply))).collect())
+            }
+            key_hashes::Action::Done(outcome) => return outcome,
+        };
     }
 }
 
-/// This member's `HashKV` at a revision (0: the newest), and the time that a round of comparisons takes.
-async fn hash(services: &Services, revision: i64) -> (Option<HashKv>, Duration) {
+fn answer(reply: Result<HashKv, NoHash>) -> Answer {
+    match reply {
+        Ok(hash) => Answer::Hash(hash),
+        Err(NoHash::Behind) => Answer::Behind,
+        Err(NoHash::Other(_)) => Answer::Failed,
+    }
+}
+
+/// Computes this member's `HashKV` at a revision (0: the newest).
+async fn hash(services: &Services, revision: i64) -> key_hashes::Input {
     let (_turn, reader) = (services.heavy_turn().await, services.node.reader());
     let begin = Instant::now();
     let (sender, receiver) = oneshot::channel();
@@ -196,8 +168,7 @@ async fn hash(services: &Services, revision: i64) -> (Option<HashKv>, Duration) 
         let _receiver_gone = sender.send(reader.hash_kv(revision));
     });
     let hash = receiver.await.ok().and_then(Result::ok);
-    // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
-    (hash, begin.elapsed() * (services.others().len() as u32 + 1))
+    key_hashes::Input::Hashed { hash, took: begin.elapsed() }
 }
 
 /// The metric for the agreement of this member's state with the others.

@@ -22,11 +22,11 @@ use dolmen_api::prometheus::Type;
 use dolmen_cli::humanize;
 use dolmen_env::RealClock;
 pub use dolmen_fence::timeline::report;
-use dolmen_fence::timeline::{Action, Reports, leading_term, may_found};
+use dolmen_fence::timeline::{Action, Input, Monitor, may_found};
 use dolmen_machine::{Origin, Timeline, TimelineId};
 use dolmen_node::{Agreement, Handle};
 use dolmen_transport::ext::{FIRST_REVISION, TIMELINE_PATH, TimelineReport};
-use dolmen_types::{Index, MemberId, TIMELINE_CONFLICT, Term};
+use dolmen_types::{MemberId, TIMELINE_CONFLICT};
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, Services};
@@ -71,25 +71,13 @@ pub async fn run(services: Services, founded: Option<i64>) {
 async fn found(services: &Services, id: TimelineId, revision: Option<i64>) {
     let Some(revision) = revision else { return };
     let origin = if revision > FIRST_REVISION { Origin::Restore } else { Origin::Founding };
-    let node = &services.node;
+    let (mut monitor, mut log) = (Monitor::founding(id, origin, revision), ConflictLog::default());
     let begin = Instant::now();
-    while may_found(node) {
-        if let Some(term) = confirmed_term(services).await
-            && may_found(node)
-        {
-            let timeline = Timeline { revision, ..Timeline::new(id, origin, RealClock::unix_millis(), None) };
-            commit(services, &timeline, term).await;
-        }
+    while may_found(&services.node) {
+        run_round(services, &mut monitor, &mut log).await;
         // Backs off, because this wait does not end while the leader runs etcd.
         sleep((begin.elapsed() / 200).clamp(FOUNDING_POLL, INTERVAL)).await;
     }
-}
-
-/// The term in which this member leads, once it has applied everything from earlier terms. `None` if it does not lead, or has
-/// not joined yet.
-async fn confirmed_term(services: &Services) -> Option<Term> {
-    let term = leading_term(&services.node)?;
-    (is_current(services).await && leading_term(&services.node) == Some(term)).then_some(term)
 }
 
 /// Whether a quorum confirms that this member has applied everything committed before the call.
@@ -97,56 +85,55 @@ async fn is_current(services: &Services) -> bool {
     matches!(timeout(ANSWER_TIMEOUT, services.read_index()).await, Ok(Ok(())))
 }
 
-async fn commit(services: &Services, timeline: &Timeline, term: Term) {
-    // After a failure, the next round tries again.
-    let _outcome = services.propose(timeline.request(term)).await;
-}
-
 /// Compares timelines with the other members. `id`: for a timeline that this member begins.
 async fn compare(services: &Services, id: TimelineId) {
-    let node = &services.node;
-    let mut log = ConflictLog::default();
-    let (mut logged_id, mut committed_at) = (None, Index::ZERO);
+    let (mut monitor, mut log) = (Monitor::comparing(id), ConflictLog::default());
     loop {
         sleep(INTERVAL).await;
-        // A leader's decision rests on reports that are no older than its term.
-        let term = confirmed_term(services).await;
-        let reports = reports(services).await;
-        let is_confirmed = reports.need_confirmation(node) && is_current(services).await;
-        let new = || Timeline::new(id, Origin::Upgrade, RealClock::unix_millis(), None);
-        let action = reports.decide(node, is_confirmed, committed_at, new);
-        let own = report(node);
-        if let Some(timeline) = own.timeline.as_ref().filter(|_| logged_id != own.timeline_id()) {
-            logged_id = own.timeline_id();
-            tracing::info!(timeline = %timeline.id, origin = timeline.origin.name(), "the cluster's timeline is known");
-        }
-        let describe = |member: MemberId| {
-            let name = node.members().members.get(&member).map(|member| member.name.clone()).unwrap_or_default();
-            let (own, theirs) = (summary(&own), summary(&reports.by_member[&member]));
-            format!("this member has {own}; member {member} ({}) has {theirs}", name.escape_debug())
-        };
-        let (foreign, timeline) = match action {
-            Action::Fence(member) => {
-                return fence(node, format!("{TIMELINE_CONFLICT}: superseded by a rescue: {}", describe(member))).await;
-            }
-            Action::Continue { foreign, commit } => (foreign, commit),
-        };
-        let conflicts: Vec<String> =
-            foreign.iter().map(|id| format!("{TIMELINE_CONFLICT}: {}", describe(*id))).collect();
-        log.update(foreign, &conflicts);
-        node.set_timeline_conflicts(conflicts);
-
-        if let Some((timeline, term)) = timeline.zip(term) {
-            commit(services, &timeline, term).await;
-            committed_at = node.status().applied;
-        }
+        run_round(services, &mut monitor, &mut log).await;
     }
 }
 
-/// The reports of the other members.
-async fn reports(services: &Services) -> Reports {
-    let answers = services.ask_others(TIMELINE_PATH).await;
-    Reports::new(&services.node, answers.into_iter().map(|(id, word)| (id, word.decode())).collect())
+/// Carries out the actions of one round. Does not return if the member is fenced.
+async fn run_round(services: &Services, monitor: &mut Monitor, log: &mut ConflictLog) {
+    let node = &services.node;
+    let mut input = Input::Begin;
+    loop {
+        input = match monitor.step(node, RealClock::unix_millis(), input) {
+            Action::Confirm => Input::Confirmed(is_current(services).await),
+            Action::Ask => {
+                let replies = services.ask_others(TIMELINE_PATH).await;
+                Input::Answers(replies.into_iter().map(|(id, reply)| (id, reply.decode())).collect())
+            }
+            Action::Report(foreign) => {
+                let conflicts: Vec<String> = foreign
+                    .iter()
+                    .map(|(id, theirs)| format!("{TIMELINE_CONFLICT}: {}", describe(node, *id, theirs)))
+                    .collect();
+                log.note_own(node);
+                log.update(foreign.iter().map(|(id, _)| *id).collect(), &conflicts);
+                node.set_timeline_conflicts(conflicts);
+                Input::Reported
+            }
+            Action::Propose(timeline, term) => {
+                let _outcome = services.propose(timeline.request(term)).await;
+                Input::Proposed
+            }
+            Action::Fence(id, theirs) => {
+                log.note_own(node);
+                let conflict = format!("{TIMELINE_CONFLICT}: superseded by a rescue: {}", describe(node, id, &theirs));
+                return fence(node, conflict).await;
+            }
+            Action::Done => return,
+        };
+    }
+}
+
+/// Describes the timelines of this member and another for the operator.
+fn describe(node: &Handle, member: MemberId, theirs: &TimelineReport) -> String {
+    let name = node.members().members.get(&member).map(|member| member.name.clone()).unwrap_or_default();
+    let (own, theirs) = (summary(&report(node)), summary(theirs));
+    format!("this member has {own}; member {member} ({}) has {theirs}", name.escape_debug())
 }
 
 /// Stops serving keys, and logs the reason periodically.
@@ -166,11 +153,20 @@ async fn fence(node: &Handle, conflict: String) {
 /// Logs conflicts when they change, and now and then while they last.
 #[derive(Default)]
 struct ConflictLog {
+    own: Option<TimelineId>,
     members: Vec<MemberId>,
     logged: Option<Instant>,
 }
 
 impl ConflictLog {
+    /// Logs this member's timeline if it is new.
+    fn note_own(&mut self, node: &Handle) {
+        if let Some(timeline) = node.timeline().filter(|timeline| self.own != Some(timeline.id)) {
+            self.own = Some(timeline.id);
+            tracing::info!(timeline = %timeline.id, origin = timeline.origin.name(), "the cluster's timeline is known");
+        }
+    }
+
     fn update(&mut self, members: Vec<MemberId>, conflicts: &[String]) {
         if members == self.members && self.logged.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             return;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use dolmen_env::BallastLevel;
 use dolmen_node::Layout;
+use dolmen_node::services::disk as rules;
 
 use crate::process::disk::{self, Disk};
 use crate::process::storage::Storage;
@@ -37,13 +38,12 @@ impl Volume {
         self.disk.free_inodes.is_some_and(|free| free < SPARE_INODES)
     }
 
-    pub fn is_short(&self) -> bool {
-        self.is_low || self.lacks_inodes() || self.ballast != BallastLevel::Intact
+    fn state(&self) -> rules::Volume {
+        rules::Volume { is_low: self.is_low, lacks_inodes: self.lacks_inodes(), ballast: self.ballast }
     }
 
-    /// The share of its size limit that history may use here, in thousandths. Current data has priority over history.
-    pub fn for_history(&self) -> u64 {
-        if self.ballast == BallastLevel::Intact { self.disk.for_history() } else { 0 }
+    pub fn is_short(&self) -> bool {
+        self.state().is_short()
     }
 }
 
@@ -76,6 +76,18 @@ impl Measurement {
         let log = Volume::measure(storage, &layout.wal, last.is_some_and(|last| last.log.is_low))?;
         let for_snapshot = disk::writable_bytes(&layout.member)?.saturating_add(ballast.deferrable_bytes());
         Some(Self { store, log, for_snapshot })
+    }
+
+    /// What the decisions depend on. Does not touch the disk.
+    pub fn summary(&self, storage: &Storage) -> rules::Measurement {
+        rules::Measurement {
+            store: self.store.state(),
+            log: self.log.state(),
+            ballast: storage.disk.level(),
+            has_waiting_thread: storage.disk.has_waiting_thread(),
+            for_history: self.store.disk.for_history(),
+            for_snapshot: self.for_snapshot,
+        }
     }
 
     /// The volumes that are short of bytes or inodes. A log inside the store's directory and on its volume is left out.
@@ -132,7 +144,7 @@ mod tests {
         let disk = Disk { free_inodes: Some(3), ..disk(GIB, GIB) };
         let volume = Volume { dir: "/d".into(), disk, ballast: BallastLevel::Intact, is_low: false };
         assert!(volume.is_short() && volume.to_string().contains("inodes"));
-        assert_eq!(volume.for_history(), 1000);
+        assert_eq!(volume.disk.for_history(), 1000);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Watches the member's disk, and suspends the member when it cannot continue
 //! (`docs/internals/adr/0023-serve-until-space-runs-out.md`).
 //!
-//! [`measure`] measures the disk, [`peers`] asks the other members about theirs, and [`DiskSpace::decide`] has the
+//! [`measure`] measures the disk, [`peers`] asks the other members about theirs, and [`Monitor::step`] has the
 //! rules. [`files`] notices that the member's files have left their paths, which [`removed`] handles.
 
 mod files;
@@ -13,10 +13,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dolmen_api::{Suspension, SuspensionCause};
-use dolmen_env::BallastLevel;
-use dolmen_node::{BALLAST_BYTES, DiskSpace, LogRetention, Shared};
+use dolmen_node::services::disk::{Action, Monitor};
+use dolmen_node::{BALLAST_BYTES, DiskSpace, Shared};
 use dolmen_transport::Transport;
-use dolmen_types::MemberId;
 
 pub use self::files::Files;
 use self::measure::Measurement;
@@ -46,7 +45,7 @@ pub fn prepare(storage: &Storage, node: &Shared) -> Arc<Files> {
 /// then, and the member has to start again.
 pub async fn run(files: Arc<Files>, services: Services, suspension: Arc<Suspension>, transport: Arc<Transport>) {
     let (node, peers) = (services.node.clone(), Peers::start(services.clone()));
-    let mut monitor = Monitor { services, suspension, peers, dropped: None };
+    let mut service = Service { services, suspension, peers, dropped: None };
     let mut last: Option<Measurement> = None;
     while !node.has_lost_files() {
         let (checked, before) = (files.clone(), last.take());
@@ -54,7 +53,7 @@ pub async fn run(files: Arc<Files>, services: Services, suspension: Arc<Suspensi
         let check = move || checked.are_in_place().then(|| Measurement::take(&checked.storage, before.as_ref()));
         match tokio::task::spawn_blocking(check).await {
             Ok(None) => break,
-            Ok(Some(Some(measured))) => monitor.act(last.insert(measured), &files.storage).await,
+            Ok(Some(Some(measured))) => service.act(last.insert(measured), &files.storage).await,
             Ok(Some(None)) | Err(_) => {}
         }
         tokio::select! {
@@ -62,11 +61,11 @@ pub async fn run(files: Arc<Files>, services: Services, suspension: Arc<Suspensi
             () = files.storage.changed() => {}
         }
     }
-    monitor.peers.set_wanted(false);
-    removed::run(&monitor.services, &monitor.suspension, transport, &files).await;
+    service.peers.set_wanted(false);
+    removed::run(&service.services, &service.suspension, transport, &files).await;
 }
 
-struct Monitor {
+struct Service {
     services: Services,
     suspension: Arc<Suspension>,
     peers: Peers,
@@ -74,74 +73,47 @@ struct Monitor {
     dropped: Option<(Instant, u64)>,
 }
 
-impl Monitor {
+impl Service {
     async fn act(&mut self, measured: &Measurement, storage: &Storage) {
-        let node = self.services.node.clone();
-        let was = node.disk_space();
+        let node = &self.services.node;
+        let monitor = Monitor { role: node.role(), ballast_bytes: BALLAST_BYTES };
+        let is_suspended = self.suspension.cause().is_some();
+        let decision = monitor.step(node, &measured.summary(storage), &self.peers.last_round(), is_suspended);
         let short: Vec<String> = measured.short().iter().map(ToString::to_string).collect();
-        let ballast = self.ballast_level(storage);
-        node.set_ballast_level(ballast);
-        node.set_history_share(measured.store.for_history());
-        node.set_log_retention(LogRetention::decide(measured.log.is_low, measured.log.ballast));
         node.set_short_volumes(short.join("; "));
-        self.peers.set_wanted(!short.is_empty());
-        let round = self.peers.last_round();
-        let mut room = DiskSpace::decide(was, !short.is_empty(), ballast, round.space);
-        node.set_needs_disk_alarm(round.space.needs_alarm(ballast));
-        if node.is_shadow() {
-            // A client shadow may share its disk with etcd, which has priority. The shadow's history stays readable.
-            if room != DiskSpace::Enough && !node.mirrors() {
-                room = DiskSpace::Out;
-            }
-        } else if ballast >= BallastLevel::Critical || room == DiskSpace::Out {
-            self.step_back(room, &round.successors).await;
-        }
-        node.set_disk_space(room, if room == DiskSpace::Out { 0 } else { measured.for_snapshot });
-        log_space(was, room, measured);
-        if room != DiskSpace::Out && self.suspension.cause().is_some() {
-            self.resume_if_current().await;
+        node.set_disk_state(decision.state);
+        self.peers.set_wanted(decision.asks_peers);
+        for action in decision.actions {
+            self.carry_out(action, measured).await;
         }
         self.log_dropped(measured.store.disk);
     }
 
-    /// Where the ballast cannot be freed, the store's thread waits for space while the log has some left. That counts as
-    /// exhausted once the log's thread waits too, or as much as a ballast holds is waiting in memory.
-    fn ballast_level(&self, storage: &Storage) -> BallastLevel {
-        let node = &self.services.node;
-        let is_stuck = storage.disk.has_waiting_thread() && (node.log_hangs() || node.store_backlog() >= BALLAST_BYTES);
-        if is_stuck { BallastLevel::Exhausted } else { storage.disk.level() }
-    }
-
-    /// Transfers leadership. With [`DiskSpace::Out`], also suspends the client ports, and lets open calls finish while
-    /// this member still replicates.
-    async fn step_back(&self, room: DiskSpace, successors: &[MemberId]) {
-        let was_serving = self.suspension.cause().is_none();
-        if room == DiskSpace::Out {
-            self.suspension.set(Some(SuspensionCause::DiskFull));
-        }
-        let node = &self.services.node;
-        let mut successors = successors.to_vec();
-        if room == DiskSpace::Out && successors.is_empty() {
-            // A leader that cannot write is worse than one that soon cannot.
-            let others = node.members().voters().map(|member| member.id).collect::<Vec<_>>().into_iter();
-            successors.extend(others.filter(|id| *id != node.status().member_id && node.keeps_up_with_leader(*id)));
-        }
-        if node.status().is_leader() && !successors.is_empty() {
-            tracing::warn!("handing over leadership, because the disk of this member is nearly full");
-            self.services.hand_over(&successors).await;
-        }
-        if room == DiskSpace::Out && was_serving {
-            tokio::time::sleep(DRAIN).await;
+    async fn carry_out(&self, action: Action, measured: &Measurement) {
+        match action {
+            Action::Suspend => self.suspension.set(Some(SuspensionCause::DiskFull)),
+            Action::HandOver(successors) => {
+                tracing::warn!("handing over leadership, because the disk of this member is nearly full");
+                self.services.hand_over(&successors).await;
+            }
+            Action::Drain => tokio::time::sleep(DRAIN).await,
+            Action::SetSpace { space, spare } => {
+                let was = self.services.node.disk_space();
+                self.services.node.set_disk_space(space, spare);
+                log_space(was, space, measured);
+            }
+            Action::Resume => self.resume(),
+            Action::ResumeIfCurrent => {
+                if matches!(tokio::time::timeout(INTERVAL, self.services.read_index()).await, Ok(Ok(()))) {
+                    self.resume();
+                }
+            }
         }
     }
 
-    /// Without a leader there is nothing to catch up with, and the member serves as any other without a quorum.
-    async fn resume_if_current(&self) {
-        let has_leader = self.services.node.status().leader.is_some();
-        if !has_leader || matches!(tokio::time::timeout(INTERVAL, self.services.read_index()).await, Ok(Ok(()))) {
-            self.suspension.set(None);
-            tracing::info!("this member serves clients again");
-        }
+    fn resume(&self) {
+        self.suspension.set(None);
+        tracing::info!("this member serves clients again");
     }
 
     /// Logs how much history was dropped for lack of space, and what is left.

@@ -1,0 +1,139 @@
+//! Decides when members compare `HashKV`, and at which revision. A hash reads the whole index, so comparisons are rare,
+//! except to confirm a difference.
+
+use std::time::Duration;
+
+use dolmen_mvcc::HashKv;
+use dolmen_node::Handle;
+use dolmen_types::MemberId;
+
+use crate::agreement::{Outcome, compare_hashes};
+
+/// `HashKV` may use at most 1/`HASH_SHARE` of this member's time, including the hashes that other members request.
+const HASH_SHARE: u32 = 100;
+
+/// Another member's answer to [`Action::Ask`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Hash(HashKv),
+    /// It has not reached the revision.
+    Behind,
+    Failed,
+}
+
+/// The beginning of a round, or the result of the last [`Action`].
+pub enum Input {
+    /// `now` is on any clock that never goes back.
+    Begin {
+        now: Duration,
+    },
+    Hashed {
+        hash: Option<HashKv>,
+        took: Duration,
+    },
+    /// One for each member that was asked.
+    Answers(Vec<(MemberId, Answer)>),
+}
+
+/// What the caller of [`Comparison::step`] does. Revision 0 is the newest.
+pub enum Action {
+    /// Compute this member's hash.
+    Hash { revision: i64 },
+    /// Ask all other members for theirs, which may take them as long as `work`.
+    Ask { revision: i64, work: Duration },
+    /// The round is over. An outcome goes to [`crate::agreement::Monitor::step`].
+    Done(Option<Outcome>),
+}
+
+/// The comparisons of one process.
+#[derive(Default)]
+pub struct Comparison {
+    /// The earliest time for the next one.
+    due: Duration,
+    /// The revision and compact revision at which all members last agreed.
+    agreed: Option<(i64, Option<i64>)>,
+    /// Whether the last result was a difference.
+    differed: bool,
+    round: Round,
+}
+
+#[derive(Default)]
+struct Round {
+    began: Duration,
+    /// This member's revision and compact revision at that time.
+    revisions: (i64, Option<i64>),
+    /// The time that a member needs for the hashes of a round.
+    work: Duration,
+    /// Whether most others were behind, so that the round uses an earlier revision.
+    is_ahead: bool,
+    /// `None` while the others are asked for their newest revisions.
+    own: Option<HashKv>,
+}
+
+impl Comparison {
+    /// Takes the result of the last action, and returns the next one.
+    pub fn step(&mut self, node: &Handle, input: Input) -> Action {
+        match input {
+            Input::Begin { now } => self.begin(node, now),
+            Input::Hashed { hash, took } => self.ask(node, hash, took),
+            Input::Answers(answers) => self.compare(node, &answers),
+        }
+    }
+
+    fn begin(&mut self, node: &Handle, now: Duration) -> Action {
+        let reader = node.reader();
+        let revisions = (reader.revision(), reader.compact_revision());
+        if now < self.due || count_others(node) == 0 || self.agreed == Some(revisions) {
+            return Action::Done(None);
+        }
+        self.round = Round { began: now, revisions, ..Round::default() };
+        Action::Hash { revision: 0 }
+    }
+
+    fn ask(&mut self, node: &Handle, own: Option<HashKv>, took: Duration) -> Action {
+        let round = &mut self.round;
+        if !round.is_ahead {
+            // Each member asks all the others, so each makes as many hashes as there are members, one after the other.
+            round.work = took * (count_others(node) + 1);
+            // A hash that fails on a damaged record has read the store up to there, so it counts too.
+            self.due = round.began + HASH_SHARE * round.work;
+        }
+        round.own = own;
+        own.map_or(Action::Done(None), |own| Action::Ask { revision: own.hash_revision, work: round.work })
+    }
+
+    fn compare(&mut self, node: &Handle, answers: &[(MemberId, Answer)]) -> Action {
+        let hash_of = |(id, answer): &(MemberId, Answer)| match answer {
+            Answer::Hash(hash) => Some((*id, *hash)),
+            Answer::Behind | Answer::Failed => None,
+        };
+        let theirs: Vec<(MemberId, HashKv)> = answers.iter().filter_map(hash_of).collect();
+        let round = &mut self.round;
+        let Some(own) = round.own.take() else {
+            let common = theirs.iter().map(|(_, hash)| hash.hash_revision).min();
+            return common.map_or(Action::Done(None), |revision| Action::Hash { revision });
+        };
+        let behind = answers.iter().filter(|(_, answer)| *answer == Answer::Behind).count();
+        if !round.is_ahead && 2 * behind > answers.len() {
+            // If this member's data is ahead, they may never reach its revision. Compare at one that they have.
+            round.is_ahead = true;
+            self.due += 2 * HASH_SHARE * round.work;
+            return Action::Ask { revision: 0, work: round.work };
+        }
+        let Some(outcome) = compare_hashes(node, &own, &theirs) else { return Action::Done(None) };
+        if outcome.differs() && !self.differed {
+            // The pause is minutes for a large store, in which a member that is wrong would continue serving.
+            self.due = round.began;
+        }
+        self.differed = outcome.differs();
+        let all_agree = outcome == Outcome::Same(answers.len());
+        self.agreed = (all_agree && own.hash_revision == round.revisions.0).then_some(round.revisions);
+        Action::Done(Some(outcome))
+    }
+}
+
+/// The number of other members; 0 if this one is not a member itself.
+fn count_others(node: &Handle) -> u32 {
+    let members = node.members();
+    if members.members.contains_key(&node.status().member_id) { members.members.len() as u32 - 1 } else { 0 }
+}
