@@ -1,4 +1,4 @@
-//! The public items of the released `dolmen-client` (up to 0.4.0), used as a program would use them. If this file no longer
+//! The public items of the released `dolmen-client` (up to 0.5.0), used as a program would use them. If this file no longer
 //! compiles, neither does such a program: keep the old item, as an alias if need be. Only ever add to this file.
 //!
 //! The messages' fields are listed in `crates/server/tests/outside/released`.
@@ -24,6 +24,7 @@ const _: () = {
     let _ = (connections, keys, leases, watches, cluster, users, extensions, concurrency, errors, traits);
     let _ = added_in_0_2_0;
     let _ = added_in_0_3_0;
+    let _ = added_in_0_5_0;
     let _ = (inspection, forwarding, probing);
 };
 
@@ -248,6 +249,17 @@ async fn added_in_0_3_0(client: Client, tls: Tls) -> Result<(), Error> {
     let (_, cause): (Probe, Option<Cause>) = probe_with_cause("a:1", Some(&tls), Duration::ZERO).await;
     let _: bool = cause == Some(Cause::Closed) || matches!(cause, Some(Cause::Certificate(_)));
     let _: (Requests<pb::WatchRequest>, Streaming<pb::WatchResponse>) = client.watch_once(Watch::new("key")).await?;
+    Ok(())
+}
+
+async fn added_in_0_5_0(client: Client) -> Result<(), Error> {
+    use dolmen_client::{Pager, next_page_key};
+
+    let _: (bool, &str) = (client.has_token(), dolmen_client::text::USER_NOT_FOUND);
+    let mut pages: Pager<'_> = client.get("key").pages().pinned();
+    pages.set_limit(1_i64);
+    let page: Option<pb::RangeResponse> = pages.next().await?;
+    let _: (i64, Option<Bytes>) = (pages.revision(), page.and_then(|page| next_page_key(&page.kvs, page.more)));
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! Continues and reverts undo runs that a release made on etcd. `make-etcd-undo-sample.sh` and
-//! `make-revision-undo-sample.sh` show how.
+//! Continues and reverts undo runs that a release made on etcd. `make-etcd-undo-sample.sh`,
+//! `make-revision-undo-sample.sh` and `make-deletion-undo-sample.sh` show how.
 
 use std::process::Command;
 
@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::sample::{IDENTITY, Sample, said};
 
-const ARCHIVE: &str = "etcd-undo.tar.gz";
+/// Data directories of etcd, each with the id of its unfinished run.
+const ARCHIVES: [(&str, i64); 2] = [("etcd-undo.tar.gz", 8), ("deletion-undo.tar.gz", 9)];
 
-/// The ids of the runs.
+/// The id of their finished run.
 const FINISHED: i64 = 5;
-const UNFINISHED: i64 = 8;
 
 /// The rest of a run is a new plan, which must be confirmed.
 fn continue_run(sample: &Sample, id: i64) {
@@ -22,34 +22,38 @@ fn continue_run(sample: &Sample, id: i64) {
     sample.text(&format!("{resume} --apply --plan-hash {}", hash.trim_end_matches(['`', '.'])));
 }
 
-fn continue_and_revert(sample: &Sample) {
+fn continue_and_revert(sample: &Sample, unfinished: i64) {
     let ended = || sample.json("ctl undo list").iter().map(|run| run["ended"] == true).collect::<Vec<_>>();
     assert_eq!(ended(), [true, false]);
 
-    continue_run(sample, UNFINISHED);
+    continue_run(sample, unfinished);
     assert_eq!(ended(), [true, true]);
     assert_eq!(sample.text("ctl get /bulk/ --prefix --print-value-only"), "v".repeat(9000) + "\nvalue");
     assert_eq!(sample.text("ctl get /finished --print-value-only"), "restored");
 
     sample.undo(&format!("--revert={FINISHED}"));
-    sample.undo(&format!("--revert={UNFINISHED}"));
+    sample.undo(&format!("--revert={unfinished}"));
     assert_eq!(sample.text("ctl get / --prefix"), "/later\nvalue");
 }
 
 #[test]
 #[ignore = "needs Go"]
 fn runs_continue_and_revert_on_etcd() {
-    let mut sample = Sample::from_archive(ARCHIVE);
     let etcd = GoBinary::Etcd37.build().expect("etcd builds");
-    sample.start_server(Command::new(etcd).env_clear(), "--data-dir=data");
-    continue_and_revert(&sample);
+    for (archive, unfinished) in ARCHIVES {
+        let mut sample = Sample::from_archive(archive);
+        sample.start_server(Command::new(&etcd).env_clear(), "--data-dir=data");
+        continue_and_revert(&sample, unfinished);
+    }
 }
 
 #[test]
 fn runs_continue_and_revert_after_a_migration() {
-    let mut sample = Sample::from_archive(ARCHIVE);
-    sample.start("--data-dir=data");
-    continue_and_revert(&sample);
+    for (archive, unfinished) in ARCHIVES {
+        let mut sample = Sample::from_archive(archive);
+        sample.start("--data-dir=data");
+        continue_and_revert(&sample, unfinished);
+    }
 }
 
 #[test]

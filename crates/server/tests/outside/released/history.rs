@@ -34,3 +34,18 @@ fn an_undo_run_of_version_3_reverts() {
     sample.undo("--revert=305");
     assert_eq!(sample.text("ctl get /other/ --prefix"), "");
 }
+
+/// `make-times-sample.sh` shows how this sample was made.
+#[test]
+fn remaining_times_are_exact_and_thinned_ones_are_refused() {
+    let mut sample = Sample::from_archive("times.tar.gz");
+    sample.start("--data-dir=data");
+    let found = &sample.json("ctl endpoint hashkv")[0][0]["HashKV"];
+    assert_eq!((&found["header"]["revision"], &found["hash"]), (&210_000.into(), &786_888_714.into()));
+    for (time, value) in [("2026-01-01T00:00:02Z", "2"), ("2026-01-03T10:19:00Z", "209940")] {
+        assert_eq!(sample.text(&format!("ctl get /key --at={time} --print-value-only")), value);
+    }
+    let refused = sample.run_as("", "ctl get /key --at=2026-01-01T01:00:00Z");
+    assert!(!refused.status.success(), "{refused:?}");
+    assert!(["thinned", "rev:3224", "rev:4816"].iter().all(|word| said(&refused).contains(word)), "{refused:?}");
+}

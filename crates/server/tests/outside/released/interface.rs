@@ -193,9 +193,10 @@ fn json_fields() {
         let sample = if line.starts_with("ctl ") { &running } else { &stopped };
         let values = match line.strip_prefix("ctl undo ").and_then(|rest| rest.strip_suffix(" --apply")) {
             Some(arguments) => sample.undo(arguments),
-            // Its exit code depends on the machine, such as on how full the disk is.
-            None if line == "ctl doctor" => {
-                vec![serde_json::from_slice(&sample.run_as("root:root", "ctl doctor -w json").stdout).expect("JSON")]
+            // Doctor's exit code depends on the machine, such as on how full the disk is. An unknown name is refused.
+            None if line == "ctl doctor" || line.ends_with(UNKNOWN) => {
+                let output = sample.run_as("root:root", &format!("{line} -w json"));
+                vec![serde_json::from_slice(&output.stdout).expect("JSON")]
             }
             None => sample.json(line),
         };

@@ -43,4 +43,6 @@ done
 ctl put /key last
 ctl history /key
 stop
+# Zeros become holes, which take no space in the archive.
+find . -type f -size +1M -exec sh -c 'cp -p --sparse=always "$1" sparse && mv sparse "$1"' - {} \;
 tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -cf - data | gzip -9 -n >"$output"

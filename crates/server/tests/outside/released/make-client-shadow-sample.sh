@@ -46,4 +46,6 @@ wait "$shadow" || true
 ctl put /key missed
 kill "$member"
 wait "$member" || true
+# Zeros become holes, which take no space in the archive.
+find . -type f -size +1M -exec sh -c 'cp -p --sparse=always "$1" sparse && mv sparse "$1"' - {} \;
 tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -cf - backups data host shadow | gzip -9 -n >"$output"

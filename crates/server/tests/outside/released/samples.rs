@@ -16,6 +16,7 @@ const RELEASES: &[Release] = &[
     Release { archive: "samples-0.2.0.tar.gz", hash: 1_265_595_182, lease: "30a3a2c5444bac08" },
     Release { archive: "samples-0.3.0.tar.gz", hash: 400_751_255, lease: "30a3a2cc6d5d4b08" },
     Release { archive: "samples-0.4.0.tar.gz", hash: 3_103_960_945, lease: "30a3a2cfe9998e08" },
+    Release { archive: "samples-0.5.0.tar.gz", hash: 657_599_675, lease: "30a3a2da430f9c08" },
 ];
 
 /// The last revision of the samples.

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::sample::{CLIENT_SOCKET, IDENTITY, Sample, TIMEOUT, output_of, said};
 
 /// Client shadows with their backups.
-const WITH_BACKUPS: [&str; 2] = ["client-shadow-0.3.0.tar.gz", "client-shadow-0.4.0.tar.gz"];
+const WITH_BACKUPS: [&str; 3] =
+    ["client-shadow-0.3.0.tar.gz", "client-shadow-0.4.0.tar.gz", "client-shadow-0.5.0.tar.gz"];
 
 #[test]
 fn a_shadow_resumes_with_its_history_and_its_report() {
@@ -135,13 +136,16 @@ fn check_restores_around_the_gap(archive: &str) {
     }
 }
 
-/// The record of 0.4.0's shadow without its extension, which is also the directory of its socket.
-const REGISTRATION: &str = "host/run/dolmen-shadow-root/a430be02c4bd";
-
 /// A shadow of the release may still run when its commands are upgraded.
 #[test]
 fn a_command_finds_a_shadow_by_the_record_of_a_release() {
-    let mut sample = Sample::from_archive("client-shadow-0.4.0.tar.gz");
+    check_record("client-shadow-0.4.0.tar.gz", "host/run/dolmen-shadow-root/a430be02c4bd");
+    check_record("client-shadow-0.5.0.tar.gz", "host/run/dolmen-shadow-root/8bdeea4c433c");
+}
+
+/// `registration`: the shadow's record without its extension, which is also the directory of its socket.
+fn check_record(archive: &str, registration: &str) {
+    let mut sample = Sample::from_archive(archive);
     sample.start("--data-dir=data");
     // Today's shadow stands in for the release's. Its own record goes where the command does not look.
     std::fs::create_dir_all(sample.path("elsewhere/tmp")).expect("a folder");
@@ -152,10 +156,10 @@ fn a_command_finds_a_shadow_by_the_record_of_a_release() {
     command.env("DOLMEN_HOST_ROOT", "elsewhere");
     let mut shadow = Process::spawn(&mut command, &sample.path("shadow.log")).expect("it starts");
     shadow.wait_for_log(TIMEOUT, READY).unwrap_or_else(|why| panic!("{why}"));
-    symlink(sample.path("shadow:0"), sample.path(REGISTRATION).join("socket")).expect("a link");
+    symlink(sample.path("shadow:0"), sample.path(registration).join("socket")).expect("a link");
 
     // A record counts only in its own network namespace, and while it is locked.
-    let path = sample.path(REGISTRATION).with_extension("json");
+    let path = sample.path(registration).with_extension("json");
     let mut record: Value = serde_json::from_slice(&std::fs::read(&path).expect("a record")).expect("JSON");
     record["network_namespace"] = std::fs::metadata("/proc/self/ns/net").expect("a namespace").ino().into();
     std::fs::write(&path, record.to_string()).expect("writable");
