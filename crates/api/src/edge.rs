@@ -29,6 +29,7 @@ use http::{Request, Response, StatusCode};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
+use crate::auth::logins::{Logins, hashing_threads};
 use crate::http::peer::PeerHttp;
 use crate::http::router::{self, Pages};
 use crate::recorder;
@@ -52,7 +53,7 @@ use crate::telemetry::stats::Stats;
 
 /// Number of election timeouts without a leader after which streams that require one end.
 const MAX_LEADERLESS_TIMEOUTS: u32 = 3;
-/// Number of threads per runtime for hashing passwords.
+/// Maximum number of blocking threads per runtime, unless more passwords may be hashed at a time.
 const BLOCKING_THREADS: usize = 8;
 /// Number of threads that render metrics pages.
 const PAGE_THREADS: usize = 2;
@@ -191,7 +192,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
         config: options.config,
         node: options.node,
         forwarder: options.forwarder,
-        logins: Arc::default(),
+        logins: Arc::new(Logins::new(hashing_threads(cores()))),
         stats: stats.clone(),
         health: HealthStats::default(),
         extra_metrics: options.extra_metrics,
@@ -229,7 +230,7 @@ pub fn serve(runtimes: Runtimes, listeners: Vec<Listener>, options: Options) -> 
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .enable_time()
-            .max_blocking_threads(BLOCKING_THREADS)
+            .max_blocking_threads(BLOCKING_THREADS.max(hashing_threads(cores())))
             .build()?;
         let thread = std::thread::Builder::new().name(format!("edge-{index}"));
         let probes = to_probes.clone();

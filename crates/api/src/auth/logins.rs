@@ -1,8 +1,9 @@
-//! Limits for passwords: how many are hashed at once, in which order, and how long the response to a wrong one is
-//! delayed.
+//! Limits for passwords: how many are hashed at once, and how long the response to a wrong one is delayed. [`queue`]
+//! decides the order.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod queue;
+
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -13,14 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::queue::{Caller, FairQueue};
 use crate::status::{self, Status};
 
-/// Number of passwords hashed or compared concurrently; each takes a tenth of a second of one core at etcd's default
-/// cost.
-const MAX_CONCURRENT: usize = 2;
-/// Maximum number of callers that wait for password hashing. Beyond it, a caller of the busiest user and address is
-/// refused.
-const MAX_WAITING: usize = 1_000;
 /// Number of failed logins remembered; beyond that, the oldest tenth is forgotten.
 const MAX_TRACKED_FAILURES: usize = 10_000;
 /// The first failed login of a user or an address delays the response to the next one by `DELAY`, and each further one
@@ -52,35 +48,11 @@ impl LoginSource {
 }
 
 /// State shared by all logins.
-#[derive(Default)]
 pub struct Logins {
     queue: Mutex<FairQueue>,
     failures: Mutex<HashMap<FailureKey, (u32, Instant)>>,
     names: RandomState,
     pub failed: dolmen_node::metrics::Counter,
-}
-
-/// The callers waiting for their turn to hash a password. Turns rotate among the addresses, and among the users at each
-/// address, so that many logins from one of them do not delay the others. For the same user, the newest caller is next
-/// and the oldest is refused first: when the queue is long enough to matter, the old ones have given up or will do so
-/// before their turn.
-#[derive(Default)]
-struct FairQueue {
-    running: usize,
-    turns: u64,
-    arrivals: u64,
-    sources: BTreeMap<LoginSource, Waiting>,
-}
-
-struct Waiting {
-    /// The value of `FairQueue::turns` when the address last got a hashing permit, or joined the queue: leaving and
-    /// joining again gives no advantage over other addresses.
-    address_turn: u64,
-    /// The value of `FairQueue::turns` when this user at this address last got a hashing permit; 0: not since joining
-    /// the queue.
-    turn: u64,
-    newest: u64,
-    callers: VecDeque<oneshot::Sender<HashPermit>>,
 }
 
 /// The right to hash one password, until it is dropped.
@@ -93,74 +65,25 @@ impl Drop for HashPermit {
     }
 }
 
-impl FairQueue {
-    fn join(&mut self, source: LoginSource, caller: oneshot::Sender<HashPermit>) {
-        self.arrivals += 1;
-        let neighbour = self.sources.iter().find(|(other, _)| other.address == source.address);
-        let address_turn = neighbour.map_or(self.turns, |(_, waiting)| waiting.address_turn);
-        let new = || Waiting { address_turn, turn: 0, newest: 0, callers: VecDeque::new() };
-        let waiting = self.sources.entry(source).or_insert_with(new);
-        waiting.newest = self.arrivals;
-        waiting.callers.push_back(caller);
-        if self.len() > MAX_WAITING {
-            self.remove_cancelled();
-        }
-        if self.len() > MAX_WAITING {
-            self.refuse_one();
-        }
-    }
-
-    fn len(&self) -> usize {
-        self.sources.values().map(|waiting| waiting.callers.len()).sum()
-    }
-
-    fn remove_cancelled(&mut self) {
-        self.sources.retain(|_, waiting| {
-            waiting.callers.retain(|caller| !caller.is_closed());
-            !waiting.callers.is_empty()
-        });
-    }
-
-    /// Refuses the oldest caller of the user with the most callers, at the address with the most.
-    fn refuse_one(&mut self) {
-        let mut addresses: BTreeMap<Option<IpAddr>, usize> = BTreeMap::new();
-        for (source, waiting) in &self.sources {
-            *addresses.entry(source.address).or_default() += waiting.callers.len();
-        }
-        let Some((address, _)) = addresses.into_iter().max_by_key(|(_, count)| *count) else { return };
-        let there = self.sources.iter_mut().filter(|(source, _)| source.address == address);
-        let most = there.max_by_key(|(_, waiting)| (waiting.callers.len(), Reverse(waiting.newest)));
-        let Some((source, waiting)) = most else { return };
-        let source = *source;
-        waiting.callers.pop_front();
-        if waiting.callers.is_empty() {
-            self.sources.remove(&source);
-        }
-    }
-
-    /// Removes the next caller from the queue.
-    fn next(&mut self) -> Option<oneshot::Sender<HashPermit>> {
-        let order = |waiting: &Waiting| (waiting.address_turn, waiting.turn, Reverse(waiting.newest));
-        let (source, _) = self.sources.iter().min_by_key(|(_, waiting)| order(waiting))?;
-        let source = *source;
-        self.turns += 1;
-        for (_, waiting) in self.sources.iter_mut().filter(|(other, _)| other.address == source.address) {
-            waiting.address_turn = self.turns;
-        }
-        let waiting = self.sources.get_mut(&source)?;
-        waiting.turn = self.turns;
-        let caller = waiting.callers.pop_back();
-        if waiting.callers.is_empty() {
-            self.sources.remove(&source);
-        }
-        caller
-    }
+/// The number of passwords that are hashed or compared at a time. The other cores stay free for requests.
+pub fn hashing_threads(cores: usize) -> usize {
+    (cores / 2).max(2)
 }
 
 impl Logins {
+    /// Hashes up to `threads` passwords at a time.
+    pub fn new(threads: usize) -> Self {
+        Self {
+            queue: Mutex::new(FairQueue::new(threads)),
+            failures: Mutex::default(),
+            names: RandomState::new(),
+            failed: dolmen_node::metrics::Counter::default(),
+        }
+    }
+
     /// Runs a password hash or comparison once it gets a permit. Started work completes and keeps its permit even if
     /// the caller cancels, so that cancelling does not allow more concurrent attempts. A login (`is_login`) that is
-    /// cancelled during the work counts as failed.
+    /// cancelled during the work counts as failed. The caller's `deadline` only affects the order.
     ///
     /// # Errors
     /// Too many callers are waiting; the server is stopping.
@@ -168,16 +91,23 @@ impl Logins {
         self: &Arc<Self>,
         whose: LoginSource,
         is_login: bool,
+        deadline: Option<Instant>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let (caller, turn) = oneshot::channel();
-        self.queue.lock().join(whose, caller);
+        let (permit, turn) = oneshot::channel();
+        self.queue.lock().join(whose, Caller { permit, arrived: Instant::now(), deadline });
         self.next();
         let turn = turn.await.map_err(|_| status::TOO_MANY_REQUESTS)?;
         let (result_sender, result_receiver) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
             let turn = turn;
-            if !result_sender.is_closed() && result_sender.send(work()).is_err() && is_login {
+            if result_sender.is_closed() {
+                return;
+            }
+            let began = Instant::now();
+            let result = work();
+            turn.0.queue.lock().record_hash_time(began.elapsed());
+            if result_sender.send(result).is_err() && is_login {
                 turn.0.record_result(whose, true);
             }
         });
@@ -187,14 +117,14 @@ impl Logins {
     /// Gives a free permit to the next waiting caller.
     fn next(self: &Arc<Self>) {
         let mut queue = self.queue.lock();
-        while queue.running < MAX_CONCURRENT
-            && let Some(caller) = queue.next()
+        while queue.running < queue.threads
+            && let Some(caller) = queue.next(Instant::now())
         {
-            if !caller.is_closed() {
+            if !caller.has_left() {
                 queue.running += 1;
                 drop(queue);
                 // If the caller has just cancelled, the permit is dropped and so released.
-                let _left = caller.send(HashPermit(self.clone()));
+                let _left = caller.permit.send(HashPermit(self.clone()));
                 return;
             }
         }
@@ -241,7 +171,15 @@ impl Logins {
 mod tests {
     use tokio::sync::oneshot::error::TryRecvError;
 
+    use super::queue::MAX_WAITING;
     use super::*;
+
+    const THREADS: usize = 3;
+
+    #[test]
+    fn passwords_are_hashed_on_half_the_cores_and_at_least_two() {
+        assert_eq!([1, 2, 5, 6, 64].map(hashing_threads), [2, 2, 2, 3, 32]);
+    }
 
     fn address(last: u8) -> Option<IpAddr> {
         Some([10, 0, 0, last].into())
@@ -249,7 +187,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_cancelled_login_keeps_its_permit_and_counts_as_failed() {
-        let logins = Arc::<Logins>::default();
+        let logins = Arc::new(Logins::new(THREADS));
         let (begun, ready) = std::sync::mpsc::channel();
         let (free, held) = std::sync::mpsc::channel::<()>();
         let held = Arc::new(Mutex::new(held));
@@ -261,16 +199,16 @@ mod tests {
                 let _ends = held.lock().recv();
             };
             let logins = logins.clone();
-            tokio::spawn(async move { logins.run_limited(alice, true, work).await })
+            tokio::spawn(async move { logins.run_limited(alice, true, None, work).await })
         };
         for _ in 0..5 {
-            let attempts: Vec<_> = (0..MAX_CONCURRENT).map(|_| attempt()).collect();
+            let attempts: Vec<_> = (0..THREADS).map(|_| attempt()).collect();
             tokio::time::sleep(Duration::from_millis(10)).await;
             attempts.iter().for_each(tokio::task::JoinHandle::abort);
         }
         let last = attempt();
         tokio::time::sleep(Duration::from_millis(50)).await;
-        assert_eq!(ready.try_iter().count(), MAX_CONCURRENT, "the others wait for their turn, or have gone");
+        assert_eq!(ready.try_iter().count(), THREADS, "the others wait for their turn, or have gone");
         assert!(logins.failures.lock().is_empty());
         drop(free);
         assert!(last.await.expect("no panic").is_ok());
@@ -279,10 +217,11 @@ mod tests {
 
     #[test]
     fn turns_rotate_among_addresses_and_users_and_the_busiest_is_refused() {
-        let (logins, mut queue) = (Logins::default(), FairQueue::default());
+        let (logins, mut queue) = (Logins::new(THREADS), FairQueue::new(THREADS));
+        let now = Instant::now();
         let join = |queue: &mut FairQueue, name: &str, from| {
-            let (caller, turn) = oneshot::channel();
-            queue.join(logins.source(name, address(from)), caller);
+            let (permit, turn) = oneshot::channel();
+            queue.join(logins.source(name, address(from)), Caller { permit, arrived: now, deadline: None });
             turn
         };
         let mut flood: Vec<_> = (0..MAX_WAITING + 500).map(|_| join(&mut queue, "alice", 1)).collect();
@@ -297,36 +236,37 @@ mod tests {
         assert_eq!((queue.len(), gone(&mut flood), gone(&mut others)), (MAX_WAITING, 503, 0));
         assert_eq!(gone(&mut flood[503..]), 0, "those who came first were refused");
         for _ in 0..4 {
-            drop(queue.next());
+            drop(queue.next(now + Duration::from_secs(2)));
         }
         assert_eq!((gone(&mut flood), gone(&mut others)), (504, 3), "each had its turn");
         assert_eq!(gone(&mut flood[MAX_WAITING + 499..]), 1, "the newest");
         // A client that changes its address after each turn does not delay the waiting callers either.
         for _ in 0..10 {
             let _anew = join(&mut queue, "carol", 0);
-            drop(queue.next());
+            drop(queue.next(now + Duration::from_secs(2)));
         }
         assert_eq!(gone(&mut flood), 509);
     }
 
     #[test]
     fn many_names_from_one_address_do_not_starve_another_user() {
-        let (logins, mut queue) = (Logins::default(), FairQueue::default());
+        let (logins, mut queue) = (Logins::new(THREADS), FairQueue::new(THREADS));
+        let now = Instant::now();
         let join = |queue: &mut FairQueue, name: &str| {
-            let (caller, turn) = oneshot::channel();
-            queue.join(logins.source(name, address(1)), caller);
+            let (permit, turn) = oneshot::channel();
+            queue.join(logins.source(name, address(1)), Caller { permit, arrived: now, deadline: None });
             turn
         };
         let _flood: Vec<_> = (0..MAX_WAITING + 500).map(|n| join(&mut queue, &n.to_string())).collect();
         let mut alice = join(&mut queue, "alice");
-        drop(queue.next());
+        drop(queue.next(now + Duration::from_secs(2)));
         assert!(matches!(alice.try_recv(), Err(TryRecvError::Closed)), "her turn has come");
         assert_eq!(queue.len(), MAX_WAITING - 1);
     }
 
     #[test]
     fn failed_logins_add_a_delay_and_a_successful_one_resets_it() {
-        let logins = Logins::default();
+        let logins = Logins::new(THREADS);
         let alice = logins.source("alice", address(1));
         for expected in [0, 50, 100, 200, 400, 800, 1600, 1600] {
             assert_eq!(logins.record_result(alice, true), Duration::from_millis(expected));
@@ -341,7 +281,7 @@ mod tests {
 
     #[test]
     fn an_ipv6_network_is_one_address() {
-        let logins = Logins::default();
+        let logins = Logins::new(THREADS);
         let source = |address: &str| logins.source("alice", Some(address.parse().expect("an address")));
         assert_eq!(source("2001:db8::1"), source("2001:db8::2:0:0:1"));
         assert_ne!(source("2001:db8::1"), source("2001:db8:0:1::1"));
@@ -351,7 +291,7 @@ mod tests {
 
     #[test]
     fn tracked_failures_are_bounded() {
-        let logins = Logins::default();
+        let logins = Logins::new(THREADS);
         for n in 0..MAX_TRACKED_FAILURES * 2 {
             logins.record_result(logins.source(&n.to_string(), address(1)), true);
         }

@@ -124,7 +124,7 @@ pub async fn user_change_password(call: &Call, message: Bytes) -> Result<Answer,
 async fn hashed(call: &Call, user: &str, is_login: bool, password: String) -> Result<String, Status> {
     let cost = call.local.config().bcrypt_cost;
     let work = move || hash_password(&password, cost);
-    let hash = call.local.server.logins.run_limited(source(call, user), is_login, work).await?;
+    let hash = call.local.server.logins.run_limited(source(call, user), is_login, call.deadline, work).await?;
     hash.map_err(|error| Status::owned(Code::Unknown, error.to_string()))
 }
 
@@ -217,7 +217,7 @@ pub async fn login(call: &Call, request: &AuthenticateRequest) -> Result<u64, St
         Ok(stored) => {
             let revision = stored.revision;
             let given = request.password.clone();
-            let is_right = logins.run_limited(whose, true, move || stored.is(&given)).await?;
+            let is_right = logins.run_limited(whose, true, call.deadline, move || stored.is(&given)).await?;
             if is_right { Ok(revision) } else { Err(AuthError::AuthFailed) }
         }
         Err(AuthError::NotEnabled) => return Err(status::AUTH_NOT_ENABLED),
