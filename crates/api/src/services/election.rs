@@ -27,7 +27,7 @@ const NO_LEADER: Status = Status::new(Code::Unknown, "election: no leader");
 /// Enters an election and responds once it is won.
 ///
 /// # Errors
-/// An unknown lease; the call's deadline; a failure to commit or apply the entry.
+/// An unknown lease; a key that was deleted while waiting; the call's deadline; a failure to commit or apply the entry.
 pub async fn campaign(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let CampaignRequest { name, lease, value } = decode(message)?;
     let lease = wait_queue::lease(call, lease).await?;
@@ -41,7 +41,7 @@ pub async fn campaign(call: &Call, message: Bytes) -> Result<Answer, Status> {
     if wait_queue::found(&txn, 0).is_some_and(|kv| kv.value != value) {
         proclaimed(call, &leader, lease, &value).await?;
     }
-    entry.wait(&leader.name).await?;
+    entry.wait(&leader.name, NOT_LEADER).await?;
     entry.keep();
     Ok(Answer::new(&CampaignResponse { header: txn.header, leader: Some(leader) }))
 }

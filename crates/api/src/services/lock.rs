@@ -33,13 +33,7 @@ pub async fn lock(call: &Call, message: Bytes) -> Result<Answer, Status> {
     let entry = QueueEntry::taken(call, key.clone(), &txn).await?;
     let mut header = txn.header;
     if wait_queue::found(&txn, 1).is_some_and(|holder| holder.create_revision != entry.created) {
-        entry.wait(&name).await?;
-        // The lease may have ended while waiting, and the key with it.
-        let own = wait_queue::range(call, &wait_queue::get(&key)).await?;
-        if own.kvs.is_empty() {
-            return Err(SESSION_EXPIRED);
-        }
-        header = own.header;
+        header = entry.wait(&name, SESSION_EXPIRED).await?;
     }
     entry.keep();
     Ok(Answer::new(&LockResponse { header, key }))

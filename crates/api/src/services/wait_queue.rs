@@ -17,7 +17,7 @@ use dolmen_proto::etcdserverpb::response_op::Response as OpResponse;
 use dolmen_proto::etcdserverpb::watch_create_request::FilterType;
 use dolmen_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest, RangeResponse,
-    RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+    RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::LeaseId;
@@ -55,11 +55,19 @@ impl<'a> QueueEntry<'a> {
         Ok(Self { call, who: call.identify().await?, key, created, kept: false })
     }
 
-    /// Waits until this key is at the front of the queue.
+    /// Waits until this key is at the front of the queue, and returns the header of the read that saw it there.
     ///
     /// # Errors
-    /// The call's deadline, or the server is stopping.
-    pub async fn wait(&self, name: &[u8]) -> Result<(), Status> {
+    /// `lost`, if the key was deleted meanwhile; the call's deadline; the server is stopping.
+    pub async fn wait(&self, name: &[u8], lost: Status) -> Result<Option<ResponseHeader>, Status> {
+        self.wait_for_earlier_keys(name).await?;
+        // The lease may have ended, or another call with the same lease may have left the queue. A key that was created
+        // again since then has a later position.
+        let own = range(self.call, &get(&self.key)).await?;
+        if own.kvs.first().is_some_and(|kv| kv.create_revision == self.created) { Ok(own.header) } else { Err(lost) }
+    }
+
+    async fn wait_for_earlier_keys(&self, name: &[u8]) -> Result<(), Status> {
         let mut stopping = self.call.local.server.stopping.clone();
         let turn = async {
             loop {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dolmen_proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse};
+use dolmen_proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest, RangeResponse};
 use dolmen_proto::v3electionpb::*;
 use dolmen_proto::v3lockpb::*;
 use prost::Message;
@@ -102,4 +102,33 @@ async fn leaders_are_elected_observed_and_replaced() {
     assert_eq!((next.key.as_ref(), heard().await), (&b"name/a1"[..], "four".into()));
     let stale = client.unary::<ProclaimResponse>("/v3electionpb.Election/Proclaim", &proclaim).await.unwrap_err();
     assert_eq!(stale, Failed { code: 2, message: "election: not leader".into() });
+}
+
+#[tokio::test]
+async fn a_waiter_whose_key_was_deleted_does_not_win() {
+    let member = TestMember::start();
+    let client = Client::connect(member.address).await;
+    let [holder, waiter] = leases(&client).await;
+    let delete = async |key: &'static str| {
+        client.unary::<UnlockResponse>("/v3lockpb.Lock/Unlock", &UnlockRequest { key: key.into() }).await.unwrap();
+    };
+    let calls = [("/v3electionpb.Election/Campaign", "election: not leader"), (LOCK, "mutex: session is expired")];
+    for (path, message) in calls {
+        for is_created_again in [false, true] {
+            // A campaign without a value has the same fields as a request for a lock.
+            let enter = async |lease| client.unary::<()>(path, &LockRequest { name: "name".into(), lease }).await;
+            enter(holder).await.unwrap();
+            let (outcome, ()) = tokio::join!(enter(waiter), async {
+                line(&client, &["name/a0", "name/a1"]).await;
+                delete("name/a1").await;
+                if is_created_again {
+                    let put = PutRequest { key: "name/a1".into(), lease: waiter, ..Default::default() };
+                    client.unary::<()>("/etcdserverpb.KV/Put", &put).await.unwrap();
+                }
+                delete("name/a0").await;
+            });
+            assert_eq!(outcome, Err(Failed { code: 2, message: message.into() }), "{is_created_again}");
+            delete("name/a1").await;
+        }
+    }
 }
