@@ -256,7 +256,12 @@ impl Method {
     /// trouble.
     pub fn is_long_by_nature(self) -> bool {
         matches!(self, Method::Lock | Method::Campaign | Method::Defragment | Method::Hash | Method::HashKv)
-            || self.info().service.starts_with("dolmen.")
+            || self.is_extension()
+    }
+
+    /// Whether the method is one of Dolmen's own, which etcd lacks.
+    pub fn is_extension(self) -> bool {
+        self.info().service.starts_with("dolmen.")
     }
 }
 

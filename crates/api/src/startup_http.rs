@@ -36,8 +36,9 @@ pub(crate) async fn serve<F: Future<Output = Response<Body>>>(
         (Ok(Protocol::Tls), Some(tls)) => {
             let Some(stream) = tls.accept(stream, address).await else { return Ok(()) };
             let chain = stream.get_ref().1.peer_certificates();
+            let has_certificate = chain.is_some();
             let common_name = chain.and_then(|chain| Certificate::parse(chain.first()?)?.common_name);
-            answer(stream, Peer { address, secure: true, common_name }, page).await;
+            answer(stream, Peer { address, secure: true, has_certificate, common_name }, page).await;
         }
         (Ok(Protocol::Http1), _) if plain => answer(stream, Peer { address, ..Peer::default() }, page).await,
         (Ok(_), _) => return Err(WrongProtocol),
@@ -57,5 +58,6 @@ async fn answer<F: Future<Output = Response<Body>>>(
         async move { Ok::<_, Infallible>(response.await) }
     });
     // The client may have disconnected.
-    let _gone = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
+    let _gone =
+        http1::Builder::new().keep_alive(false).half_close(true).serve_connection(TokioIo::new(stream), service).await;
 }

@@ -47,12 +47,13 @@ impl Auth {
         }
     }
 
-    /// Checks that there is an authenticated user, for requests that need no permission.
+    /// Checks that the caller is authenticated, for requests that need no permission. As in etcd, the name need not
+    /// be that of a user, and is empty for a certificate without one.
     ///
     /// # Errors
     /// No identity.
     pub fn check_known(&self, who: Option<&Identity>) -> Result<(), AuthError> {
-        if self.is_enabled() && who.is_none_or(|who| who.user.is_empty()) {
+        if self.is_enabled() && who.is_none() {
             return Err(AuthError::UserEmpty);
         }
         Ok(())

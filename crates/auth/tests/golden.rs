@@ -327,7 +327,7 @@ fn a_request_needs_a_user_only_while_authentication_is_on() {
     assert_eq!(World::new().auth.check_known(None), Ok(()));
     let world = enabled();
     assert_eq!(world.auth.check_known(None), Err(AuthError::UserEmpty));
-    assert_eq!(world.auth.check_known(Some(&identity(&world, ""))), Err(AuthError::UserEmpty));
+    assert_eq!(world.auth.check_known(Some(&identity(&world, ""))), Ok(()));
     assert_eq!(world.auth.check_known(Some(&identity(&world, "root"))), Ok(()));
 }
 

@@ -128,8 +128,9 @@ async fn connection<H: Service>(service: Arc<H>, arrival: Arrival, probes: Optio
                     let session = stream.get_ref().1;
                     let is_h2 = session.alpn_protocol() == Some(b"h2");
                     let certificate = session.peer_certificates().and_then(|chain| Certificate::parse(chain.first()?));
+                    let has_certificate = certificate.is_some();
                     let common_name = certificate.and_then(|certificate| certificate.common_name);
-                    let client = Peer { address: peer, secure: true, common_name };
+                    let client = Peer { address: peer, secure: true, has_certificate, common_name };
                     let mut stream = Rewind::new(stream);
                     let protocol = async { if is_h2 { Ok(Protocol::Http2) } else { sniff(&mut stream).await } };
                     let protocol = tokio::select! {

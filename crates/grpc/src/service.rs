@@ -91,6 +91,8 @@ pub struct Peer {
     pub address: Option<SocketAddr>,
     /// The connection uses TLS.
     pub secure: bool,
+    /// The client has shown a certificate, which was verified in the handshake.
+    pub has_certificate: bool,
     /// The common name of the client's certificate, verified in the handshake.
     pub common_name: Option<String>,
 }

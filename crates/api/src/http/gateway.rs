@@ -89,7 +89,8 @@ async fn answer(
         (RequestBody::Whole(requests.only().await?), requests.body)
     };
     // The gateway does not identify callers by their certificates.
-    let transport = Arc::new(Transport { common_name: None, is_json: true, ..transport.clone() });
+    let transport =
+        Arc::new(Transport { has_certificate: false, common_name: None, is_json: true, ..transport.clone() });
     let metadata = metadata(headers);
     let answered = dispatch::answer(local.clone(), transport, method, &metadata, body);
     let response = rest.discard_during(pin!(within(deadline, status::DEADLINE_EXCEEDED, answered))).await??;

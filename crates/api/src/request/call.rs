@@ -58,6 +58,8 @@ pub struct Transport {
     pub peer: Option<SocketAddr>,
     /// The connection uses TLS.
     pub secure: bool,
+    /// The client has shown a certificate, which was verified in the handshake.
+    pub has_certificate: bool,
     /// The common name of the client's certificate, verified in the handshake.
     pub common_name: Option<String>,
     /// The calls come through this member's JSON gateway.
@@ -70,11 +72,11 @@ pub struct Transport {
 
 impl Transport {
     /// A new connection, which is counted in `callers`.
-    pub(crate) fn new(Peer { address: peer, secure, common_name }: Peer, callers: &Callers) -> Self {
+    pub(crate) fn new(Peer { address: peer, secure, has_certificate, common_name }: Peer, callers: &Callers) -> Self {
         let address = peer.map(|peer| peer.ip().to_canonical());
         let connection = Arc::new(Connection::new(address, common_name.as_deref()));
         let calls = callers.connect(address);
-        Self { peer, secure, common_name, is_json: false, watches: Arc::default(), calls, connection }
+        Self { peer, secure, has_certificate, common_name, is_json: false, watches: Arc::default(), calls, connection }
     }
 
     /// The condition for one failed request on this connection.

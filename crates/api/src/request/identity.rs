@@ -71,7 +71,12 @@ impl Call {
         if !self.local.config().client_cert_auth || self.caller.through_gateway {
             return None;
         }
-        let name = self.transport.common_name.clone()?;
+        let name = match &self.transport.common_name {
+            Some(name) => name.clone(),
+            // etcd takes the empty name as an identity without permissions. Dolmen's own calls need a name.
+            None if self.transport.has_certificate && !self.method.is_extension() => String::new(),
+            None => return None,
+        };
         Some(Identity { user: name, revision: auth.revision() })
     }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use dolmen_api::{Listener, Mode};
+use dolmen_api::{Config, Listener, Mode, status};
 use dolmen_net::{Bound, ConnectionLimit, ServerTls};
-use dolmen_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use dolmen_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse};
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -12,6 +12,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::client::Client;
 use crate::member::TestMember;
+use crate::users::{failed, with_users};
 
 fn any() -> RangeRequest {
     RangeRequest { key: "a".into(), ..Default::default() }
@@ -105,4 +106,80 @@ async fn a_unix_socket_serves_as_well() {
     let _reset = stream.read_to_end(&mut text).await;
     assert!(text.is_empty());
     std::fs::remove_file(&dir).unwrap();
+}
+
+/// A server that asks for a certificate, and a client whose certificate has no common name.
+fn mutual_tls_without_a_name() -> (ServerTls, TlsConnector) {
+    let pair = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, "monitoring");
+    let certificate = params.self_signed(&pair).unwrap().der().clone();
+    let key = PrivateKeyDer::try_from(pair.serialize_der()).unwrap();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(certificate.clone()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider.clone());
+    let server = rustls::ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_client_cert_verifier(verifier.build().unwrap())
+        .with_single_cert(vec![certificate.clone()], key.clone_key())
+        .unwrap();
+    let client = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_auth_cert(vec![certificate], key)
+        .unwrap();
+    (ServerTls::from_config(server), TlsConnector::from(Arc::new(client)))
+}
+
+#[tokio::test]
+async fn a_certificate_without_a_name_may_do_only_what_etcd_allows() {
+    let mode = Mode::GrpcAndHttp;
+    let member = TestMember::with(Config { client_cert_auth: true, bcrypt_cost: 4, ..Config::default() }, mode);
+    let plain = Client::connect(member.address).await;
+    with_users(&plain).await;
+    let (server, connector) = mutual_tls_without_a_name();
+    let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = socket.local_addr().unwrap();
+    let limit = ConnectionLimit::new(1000);
+    let listener = Listener { socket: Bound::Tcp(socket), mode, plain: false, tls: Some(server), limit };
+    member.edge.as_ref().unwrap().listen(listener);
+    let connect = async || {
+        let stream = TcpStream::connect(address).await.unwrap();
+        connector.connect(ServerName::try_from("localhost").unwrap(), stream).await.unwrap()
+    };
+    let client = Client::over(connect().await).await;
+    let anonymous = Err(failed(&status::USER_EMPTY));
+
+    for method in ["Maintenance/Status", "Maintenance/Alarm", "Cluster/MemberList", "Lease/LeaseLeases"] {
+        let path = format!("/etcdserverpb.{method}");
+        assert_eq!(client.unary::<()>(&path, &()).await, Ok(()), "{path}");
+        assert_eq!(plain.unary::<()>(&path, &()).await, anonymous, "{path}");
+    }
+    let grant = LeaseGrantRequest { ttl: 60, id: 1 };
+    assert_eq!(client.unary::<()>("/etcdserverpb.Lease/LeaseGrant", &grant).await, Ok(()));
+    // All three requests have their key in the first field.
+    for method in ["Range", "Put", "DeleteRange"] {
+        let answer = client.unary::<()>(&format!("/etcdserverpb.KV/{method}"), &any()).await;
+        assert_eq!(answer, Err(failed(&status::PERMISSION_DENIED)), "{method}");
+    }
+    for path in [
+        "/etcdserverpb.Auth/UserList",
+        "/etcdserverpb.Maintenance/Defragment",
+        "/dolmen.v1.History/Coverage",
+        "/dolmen.v1.History/Announce",
+        "/dolmen.v1.Inspect/Recent",
+        "/dolmen.v1.Inspect/Children",
+    ] {
+        assert_eq!(client.unary::<()>(path, &()).await, anonymous, "{path}");
+    }
+
+    let mut json = connect().await;
+    json.write_all(b"POST /v3/maintenance/status HTTP/1.0\r\ncontent-length: 2\r\n\r\n{}").await.unwrap();
+    let mut answer = String::new();
+    json.read_to_string(&mut answer).await.unwrap();
+    assert!(answer.contains("user name is empty"), "{answer}");
 }
