@@ -2,11 +2,14 @@
 //!
 //! hyper stops reading after a broken or abandoned request body, and while it holds bytes of a later request. A call that
 //! has nothing to send, such as a quiet watch, would then never end.
+//!
+//! When hyper does see the end of the input, it drops the open request. That is right for a call, but `nc` and `socat`
+//! close their sending side and then read a page. [`ReadAhead::defer_end`] hides the end until the page is ready.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
@@ -25,11 +28,46 @@ struct Shared<S> {
     ahead: BytesMut,
     /// How the input ended after the bytes in `ahead`; `None` while it is open.
     end: Option<Result<(), io::ErrorKind>>,
+    /// A [`DeferredEnd`] exists.
+    is_end_deferred: bool,
+    /// The reader from which the end was hidden.
+    reader: Option<Waker>,
+}
+
+/// Hides the end of the input from the reader until it is dropped.
+pub(crate) struct DeferredEnd<S>(Arc<Mutex<Shared<S>>>);
+
+impl<S> Drop for DeferredEnd<S> {
+    fn drop(&mut self) {
+        let mut shared = self.0.lock();
+        shared.is_end_deferred = false;
+        if let Some(reader) = shared.reader.take() {
+            reader.wake();
+        }
+    }
+}
+
+impl<S> Clone for ReadAhead<S> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
 }
 
 impl<S: AsyncRead + Unpin> ReadAhead<S> {
     pub(crate) fn new(io: S) -> Self {
-        Self(Arc::new(Mutex::new(Shared { io, ahead: BytesMut::new(), end: None })))
+        Self(Arc::new(Mutex::new(Shared {
+            io,
+            ahead: BytesMut::new(),
+            end: None,
+            is_end_deferred: false,
+            reader: None,
+        })))
+    }
+
+    /// Makes the reader wait at the end of the input. [`ReadAhead::closed`] still sees it.
+    pub(crate) fn defer_end(&self) -> DeferredEnd<S> {
+        self.0.lock().is_end_deferred = true;
+        DeferredEnd(self.0.clone())
     }
 
     /// Completes when the client has closed its side, or the connection has failed. The reader's task must poll this, each
@@ -61,7 +99,14 @@ impl<S: AsyncRead + Unpin> Shared<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Shared { io, ahead, end } = &mut *self.0.lock();
+        let shared = &mut *self.0.lock();
+        if shared.is_end_deferred && shared.ahead.is_empty() {
+            // This wakes the reader if it finds more input.
+            ready!(shared.poll_closed(cx));
+            shared.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let Shared { io, ahead, end, .. } = shared;
         if ahead.is_empty() {
             return match *end {
                 None => Pin::new(io).poll_read(cx, buf),

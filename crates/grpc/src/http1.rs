@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dolmen_net::Permit;
-use http::Request;
+use http::{Method, Request};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -61,10 +61,14 @@ pub(crate) async fn serve<S, H: Service>(
     // Set by the last request if it asks for a WebSocket.
     let websocket = Arc::new(Mutex::new(None));
     let begun = websocket.clone();
+    let input = stream.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let (handler, state, begun, open) = (handler.clone(), state.clone(), begun.clone(), permit.open());
+        // A call ends with its client at once, as in etcd: a lock must not go to a waiter that has left.
+        let deferred_end = (request.method() != Method::POST).then(|| input.defer_end());
         async move {
             let response = handler.page(state, mode, request.map(RequestBody::Http1)).await;
+            drop(deferred_end);
             let response = response.map(|body| match body {
                 Body::Socket(websocket) => {
                     *begun.lock() = Some(websocket);

@@ -173,3 +173,20 @@ fn a_body_that_is_cut_off_is_no_empty_request() {
     let answer = String::from_utf8(client.read_to_end()).expect("text");
     assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("unexpected EOF"), "{answer}");
 }
+
+#[test]
+fn a_client_that_closes_its_sending_side_gets_its_page() {
+    let server = Server::start();
+    let pages = [("/version", "etcdserver"), ("/metrics", "process_open_fds"), ("/health", r#""health":"true""#)];
+    for (path, expected) in pages {
+        for version in ["1.0", "1.1"] {
+            for port in server.client {
+                let mut client = port.connect();
+                client.send(format!("GET {path} HTTP/{version}\r\nHost: x\r\n\r\n").as_bytes()).expect("it reads");
+                client.finish();
+                let answer = String::from_utf8(client.read_to_end()).expect("text");
+                assert!(answer.contains(expected), "{path} in HTTP/{version} at {port:?}: {answer}");
+            }
+        }
+    }
+}
