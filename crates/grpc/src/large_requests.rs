@@ -3,6 +3,10 @@
 //! A stream begins with a small flow-control window. A request that needs more gets a wide one when its turn comes, and
 //! keeps that slot until it is answered. So a flood of large requests waits in its sender's memory rather than in ours,
 //! and the small requests of the same connection overtake it.
+//!
+//! The price is one more round trip for a large request. Only a larger initial window would save it, and HTTP/2 sets that
+//! for all streams of a connection at once. It cannot safely be lowered again when a flood begins: a client may never
+//! acknowledge the change, or may still send a frame that the old window allowed, which nghttp2 treats as an error.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -14,8 +18,10 @@ use tokio::time::Sleep;
 
 /// The window with which a stream begins, in bytes; gRPC's default.
 pub(crate) const INITIAL_WINDOW: u32 = 64 << 10;
-/// The window of an admitted large request, in bytes.
-const WIDE_WINDOW: u32 = 1 << 20;
+/// The window of an admitted large request, in bytes. The largest request that etcd accepts by default fits into it.
+const WIDE_WINDOW: u32 = (1536 << 10) + INITIAL_WINDOW;
+/// The window of a stream that goes on sending after its response has begun, in bytes.
+const STREAMING_WINDOW: u32 = 1 << 20;
 /// Maximum number of unanswered requests with an enlarged flow-control window ([`WIDE_WINDOW`]).
 const MAX_CONCURRENT: usize = 32;
 /// If none of the [`MAX_CONCURRENT`] slots for large requests is released for this long, all of them are released. This
@@ -56,7 +62,7 @@ impl LargeRequests {
         }
         *window = Window::Large;
         if is_answered {
-            session.widen(stream, WIDE_WINDOW);
+            session.widen(stream, STREAMING_WINDOW);
         } else {
             self.waiting.insert(stream);
             self.admit(session);
@@ -69,7 +75,7 @@ impl LargeRequests {
             self.timeout = None;
             self.admit(session);
         } else if self.waiting.remove(&stream) {
-            session.widen(stream, WIDE_WINDOW);
+            session.widen(stream, STREAMING_WINDOW);
         }
     }
 

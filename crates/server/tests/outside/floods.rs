@@ -231,3 +231,19 @@ fn large_requests_of_a_connection_take_turns_and_small_ones_pass_them() {
     // The others never end, so their places time out.
     while wire.frame().expect("the connection goes on").stream != ids[39] {}
 }
+
+#[test]
+fn one_window_update_makes_room_for_the_largest_request() {
+    const LARGEST: usize = 1536 << 10;
+    let server = Server::start();
+    let mut wire = server.client[0].connect();
+    wire.greet();
+    let put = crate::wire::message(&vec![0; LARGEST]);
+    wire.send(&frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Put"))).expect("it listens");
+    for piece in put.chunks(16_384).take(2) {
+        wire.send(&frame(DATA, 0, 1, piece)).expect("it listens");
+    }
+    let update = std::iter::from_fn(|| wire.frame()).find(|it| (it.kind, it.stream) == (WINDOW_UPDATE, 1));
+    let added = u32::from_be_bytes(update.expect("an update").payload.try_into().expect("4 bytes"));
+    assert!((64 << 10) + added as usize >= put.len(), "{added}");
+}
