@@ -600,6 +600,7 @@ impl Node {
         // need a proposal. Whatever remains waits for the next input, at worst for a tick.
         let mut budget = Budget::new(self.cx.config.apply_bytes_per_turn);
         self.follow_hint();
+        self.expire_leases_between_ticks();
         loop {
             if !self.applying.is_empty() {
                 self.apply(&mut budget);
@@ -623,6 +624,7 @@ impl Node {
         let wakes = [
             self.leadership.wake_at(),
             self.proposals.wake_at(),
+            self.leases.wake_at(),
             self.rounds.wake_at(),
             self.reads.held_until(now),
             self.notices.wake_at(),

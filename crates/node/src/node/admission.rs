@@ -1,8 +1,8 @@
 //! Admission: which of this member's proposals go to raft next.
 //!
 //! All clients share one log, so a small write waits for every entry ahead of it. A member therefore limits its
-//! proposals in flight to a window: the amount that the cluster has recently applied for it in a fraction of a
-//! heartbeat interval. Further proposals wait here, and are admitted fairly by cost: among users, and among each user's
+//! proposals in flight to a window: the amount that the cluster has recently applied for it in
+//! [`WINDOW_NANOS`]. Further proposals wait here, and are admitted fairly by cost: among users, and among each user's
 //! connections. Every member has its own window, so a flood through one member leaves capacity for the clients of the
 //! others. A connection with nothing queued bypasses a full window, up to [`BYPASS`].
 
@@ -19,8 +19,8 @@ const BASE_COST: u64 = 4096;
 const WINDOW: (u64, u64) = (2 << 20, 16 << 20);
 /// Limit for the total cost of the proposals in flight that have bypassed the window.
 const BYPASS: u64 = WINDOW.0 / 16;
-/// The window is the cost applied in the last tick, divided by this number.
-const PARTS_OF_TICK: u64 = 4;
+/// The window is the cost that is applied in this time, at the rate of the last tick.
+const WINDOW_NANOS: u64 = 25_000_000;
 
 /// The window also covers the latency of a commit at 20 MB/s, which keeps distant members and slow disks busy.
 const NANOS_PER_BYTE: u64 = 50;
@@ -45,9 +45,10 @@ pub(super) struct Admission {
     /// The lowest time from admission to apply, in nanoseconds. The measurement starts anew whenever a proposal is
     /// applied while the queue is empty.
     latency: u64,
-    /// The cost of the proposals that ended in this tick, and in the one before.
+    /// The cost of the proposals that ended in this tick.
     ended: u64,
-    ended_before: u64,
+    /// The cost that ended per [`WINDOW_NANOS`] in the tick before.
+    throughput: u64,
     idle_ticks: usize,
     is_paused: bool,
 }
@@ -58,7 +59,7 @@ pub(super) fn cost(bytes: usize) -> u64 {
 
 impl Admission {
     fn has_capacity(&self) -> bool {
-        let window = (self.ended_before / PARTS_OF_TICK).max(self.latency / NANOS_PER_BYTE).clamp(WINDOW.0, WINDOW.1);
+        let window = self.throughput.max(self.latency / NANOS_PER_BYTE).clamp(WINDOW.0, WINDOW.1);
         !self.is_paused && self.in_flight < window
     }
 
@@ -116,10 +117,11 @@ impl Admission {
 
     /// Handles a tick. If nothing has ended for `max_idle_ticks` ticks, the window may be full of lost proposals, and
     /// is reset.
-    pub(super) fn tick(&mut self, max_idle_ticks: usize, is_over: impl Fn(u64) -> bool) {
+    pub(super) fn tick(&mut self, tick_nanos: u64, max_idle_ticks: usize, is_over: impl Fn(u64) -> bool) {
         self.queue.expire(&is_over);
-        self.ended_before = std::mem::take(&mut self.ended);
-        self.idle_ticks = if self.ended_before == 0 && self.in_flight > 0 { self.idle_ticks + 1 } else { 0 };
+        let ended = std::mem::take(&mut self.ended);
+        self.throughput = ended.saturating_mul(WINDOW_NANOS) / tick_nanos;
+        self.idle_ticks = if ended == 0 && self.in_flight > 0 { self.idle_ticks + 1 } else { 0 };
         if self.idle_ticks >= max_idle_ticks {
             (self.epoch, self.in_flight, self.idle_ticks) = (self.epoch + 1, 0, 0);
         }
@@ -139,5 +141,19 @@ mod tests {
         assert_eq!((flood.len() as u64, quiet as u64), (WINDOW.0 / BASE_COST, BYPASS / BASE_COST));
         admission.end(flood[0], 0, Some(Mono(1)));
         assert_eq!(admission.next(), Some(0));
+    }
+
+    #[test]
+    fn the_window_does_not_depend_on_the_heartbeat_interval() {
+        for tick_millis in [10, 100, 1000] {
+            let mut admission = Admission::default();
+            for _ in 0..40 * tick_millis {
+                let ticket = admission.admit(0, Mono(0));
+                admission.end(ticket, 0, Some(Mono(1)));
+            }
+            admission.tick(tick_millis * 1_000_000, 10, |_| false);
+            let admitted = (0..5000).filter_map(|id| admission.offer(Sender::default(), id, 0, Mono(0))).count();
+            assert_eq!(admitted, 40 * 25, "{tick_millis} ms");
+        }
     }
 }

@@ -25,7 +25,12 @@ use super::context::Context;
 use super::proposals::Origin;
 use crate::request::{Reply, ReplyAddress, RequestError};
 
-const LEASE_REVOKES_PER_TICK: usize = 100;
+/// A leader revokes 1,000 expired leases a second, as etcd does.
+const NANOS_PER_REVOKE: u64 = 1_000_000;
+/// A leader proposes at least ten batches of checkpoints a second, if that many are due.
+const NANOS_PER_CHECKPOINT_BATCH: u64 = 100_000_000;
+/// The longest time between two rounds of expiry, as in etcd. Each tick has one round, and a longer tick has several.
+const MAX_ROUND_NANOS: u64 = 500_000_000;
 /// How outdated the order of the cached list of leases may be. The set of leases in it is always current.
 const LIST_CACHE_NANOS: u64 = 100_000_000;
 
@@ -40,6 +45,9 @@ pub(super) struct LeaseKeeper {
     revoking: BTreeMap<LeaseId, Index>,
     /// How far the log was searched for such revokes.
     searched: Index,
+    /// The number of rounds of expiry that remain in this tick, and when the next one is due.
+    rounds_left: u64,
+    next_round: Mono,
 }
 
 /// The field of an `InternalRaftRequest` that revokes a lease. Decoding skips all others.
@@ -70,7 +78,14 @@ impl LeaseKeeper {
             listed: None,
             revoking: BTreeMap::new(),
             searched: Index::ZERO,
+            rounds_left: 0,
+            next_round: Mono(0),
         }
+    }
+
+    /// When the next round of expiry is due, if that is before the next tick.
+    pub(super) fn wake_at(&self) -> Option<Mono> {
+        (self.rounds_left > 0).then_some(self.next_round)
     }
 
     /// Handles the loss of leadership. The lessor itself has closed the table for renewals by other threads.
@@ -218,8 +233,37 @@ impl Node {
         Ok(self.machine.lessor().time_to_live(id, self.cx.now, keys).ok())
     }
 
+    /// Handles a tick of a leader.
     pub(super) fn expire_leases(&mut self) {
-        let expired = self.machine.lessor_mut().expired(self.cx.now, LEASE_REVOKES_PER_TICK);
+        self.leases.rounds_left = self.expiry_rounds_per_tick();
+        self.run_expiry_round();
+    }
+
+    /// Runs a round of expiry if one is due between two ticks.
+    pub(super) fn expire_leases_between_ticks(&mut self) {
+        if self.leases.rounds_left > 0 && !self.leads() {
+            self.leases.rounds_left = 0;
+        }
+        if self.leases.wake_at().is_some_and(|at| at <= self.cx.now) {
+            // The revokes carry the time of day, which only ticks bring.
+            self.cx.unix_millis += self.expiry_round_nanos() / 1_000_000;
+            self.run_expiry_round();
+        }
+    }
+
+    fn expiry_rounds_per_tick(&self) -> u64 {
+        self.cx.config.tick_nanos.div_ceil(MAX_ROUND_NANOS)
+    }
+
+    fn expiry_round_nanos(&self) -> u64 {
+        self.cx.config.tick_nanos / self.expiry_rounds_per_tick()
+    }
+
+    fn run_expiry_round(&mut self) {
+        let nanos = self.expiry_round_nanos();
+        self.leases.rounds_left -= 1;
+        self.leases.next_round = Mono(self.cx.now.0 + nanos);
+        let expired = self.machine.lessor_mut().expired(self.cx.now, nanos.div_ceil(NANOS_PER_REVOKE) as usize);
         for id in expired {
             self.cx.shared.metrics.lease_expired.add(1);
             let lease_revoke = Some(LeaseRevokeRequest { id: id.get() });
@@ -230,8 +274,11 @@ impl Node {
                 ..InternalRaftRequest::default()
             });
         }
-        let due = self.machine.lessor_mut().checkpoints_due(self.cx.now, MAX_CHECKPOINT_BATCH);
-        if !due.is_empty() {
+        for _ in 0..nanos.div_ceil(NANOS_PER_CHECKPOINT_BATCH) {
+            let due = self.machine.lessor_mut().checkpoints_due(self.cx.now, MAX_CHECKPOINT_BATCH);
+            if due.is_empty() {
+                break;
+            }
             self.propose_checkpoints(
                 due.into_iter()
                     .map(|due| LeaseCheckpoint { id: due.id.get(), remaining_ttl: due.remaining_ttl })

@@ -205,7 +205,7 @@ impl Proposals {
     }
 
     pub(super) fn tick(&mut self, cx: &Context) {
-        self.admission.tick(cx.config.election_ticks, |id| !self.waiting.contains_key(&id));
+        self.admission.tick(cx.config.tick_nanos, cx.config.election_ticks, |id| !self.waiting.contains_key(&id));
         if cx.shared.stall().is_some_and(Stall::is_local) {
             self.drop_forwarded();
         }

@@ -207,3 +207,29 @@ fn the_renewal_of_an_expired_lease_is_answered_as_soon_as_that_is_revoked() {
     assert!(!group.members[&leader].node.machine().lessor().contains(lease(42)));
     assert!(matches!(group.replies.get(&renewed), Some(Reply::LeaseRenewed(Ok(0)))));
 }
+
+#[test]
+fn leases_expire_at_the_same_rate_with_every_heartbeat_interval() {
+    const SECOND: u64 = 1_000_000_000;
+    const LEASES: usize = 2000;
+    for tick_nanos in [TICK, SECOND / 10, SECOND / 2, 2 * SECOND] {
+        let mut group = Group::with(&|config| config.tick_nanos = tick_nanos);
+        let leader = group.elect(&[1, 2, 3]);
+        for id in 1..=LEASES as i64 {
+            let lease_grant = Some(LeaseGrantRequest { id, ttl: 45 });
+            let proposal = group.proposal(leader, InternalRaftRequest { lease_grant, ..Default::default() });
+            group.enqueue(leader, proposal);
+        }
+        group.settle();
+        let deadline = group.now + 45 * SECOND;
+        let mut revoked_by = |time: u64| {
+            while group.now < time {
+                let is_tick = (group.now + TICK).is_multiple_of(tick_nanos);
+                group.tick(if is_tick { &[1, 2, 3] } else { &[] });
+            }
+            LEASES - group.members[&leader].node.machine().lessor().len()
+        };
+        let revoked = [0, SECOND / 2, SECOND].map(|after| revoked_by(deadline - TICK + after));
+        assert_eq!(revoked, [0, 500, 1000], "a tick of {tick_nanos} ns");
+    }
+}
