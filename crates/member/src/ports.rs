@@ -192,8 +192,13 @@ struct Traffic {
 
 impl Traffic {
     fn of(ClientPort { urls, listener }: &ClientPort) -> Self {
+        // The URL may have the port 0, for which the system has chosen a free one.
+        let bound = match &listener.socket {
+            Bound::Tcp(socket) => socket.local_addr().ok(),
+            _ => None,
+        };
         Self {
-            address: urls[0].address.clone(),
+            address: bound.map_or_else(|| urls[0].address.clone(), |address| address.to_string()),
             mode: listener.mode,
             plain: listener.plain,
             tls: listener.tls.is_some(),
@@ -329,5 +334,14 @@ mod tests {
             refused.starts_with(&format!("listen tcp {address}: bind: address already in use; another process")),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn the_log_names_the_port_that_the_system_chose() {
+        let urls = Url::parse_list("http://127.0.0.1:0").expect("a URL");
+        let socket = bind(&urls[0], false).expect("binds");
+        let listener = Listener { socket, mode: Mode::Grpc, plain: true, tls: None, limit: ConnectionLimit::new(100) };
+        let port = ClientPort { urls, listener };
+        std::net::TcpStream::connect(Traffic::of(&port).address).expect("it listens there");
     }
 }
