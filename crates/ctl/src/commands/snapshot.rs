@@ -3,10 +3,12 @@
 //! The copy is written to a [`PartFile`], which is renamed to `<file>` once it is complete and synced, so that a file
 //! with that name is always a complete backup. The file name `-` means stdout: the same bytes, and no other output.
 
+mod wait;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dolmen_admin::hints;
 use dolmen_cli::golang::{self, io_text};
@@ -18,6 +20,7 @@ use dolmen_env::PacedWriter;
 use dolmen_proto::etcdserverpb as pb;
 use dolmen_utl::part_file::{PartFile, is_stdout};
 
+use self::wait::Wait;
 use crate::connect::{self, Options};
 use crate::output::say;
 use crate::tool::CLUSTER_MAINTENANCE;
@@ -51,10 +54,6 @@ const CLIENT_LOGGER: Logger = Logger::json().named("client");
 
 const EXISTS: &str = "file exists";
 
-/// How long a save waits for a connection, in multiples of `--dial-timeout`. etcd's tool waits for ever, so scripts may
-/// count on it to outlast the restart of a member.
-const DIAL_ATTEMPTS: u32 = 15;
-
 fn save(call: &Call) -> Result<(), Failure> {
     let [file] = call.args() else {
         return Err(Failure::bad_args("snapshot save expects one argument <filename>"));
@@ -70,17 +69,15 @@ fn save(call: &Call) -> Result<(), Failure> {
         };
         let is_stdout = is_stdout(&path_of(file)).map_err(Failure::bad_args)?;
         let limit = options.command_timeout_given.then_some(options.command_timeout);
-        let mut client = Client::connect(config).await.map_err(|e| interrupted(&e))?.with_timeout(limit);
-        if limit.is_none() && options.dial_timeout > Duration::ZERO {
-            client = client.with_patience(options.dial_timeout.saturating_mul(DIAL_ATTEMPTS));
-        }
+        let client = Client::connect(config).await.map_err(|e| interrupted(&e))?.with_timeout(limit);
+        let wait = Wait::new(&options, call.changed("dial-timeout"));
         if is_stdout {
-            fetch(&client, endpoint, stdio::stdout()).await?;
+            fetch(&client, endpoint, wait, stdio::stdout()).await?;
             return Ok(());
         }
         let version = match open_special(file)? {
-            Some(special) => fetch(&client, endpoint, special).await?.version,
-            None => save_to(&client, endpoint, file).await?,
+            Some(special) => fetch(&client, endpoint, wait, special).await?.version,
+            None => save_to(&client, endpoint, wait, file).await?,
         };
         say(format_args!("Snapshot saved at {file}"))?;
         if version.is_empty() { Ok(()) } else { say(format_args!("Server version {version}")) }
@@ -107,7 +104,7 @@ fn open_special(file: &str) -> Result<Option<File>, Failure> {
 }
 
 /// Saves to a file. Returns the server's version, if it reports one.
-async fn save_to(client: &Client, endpoint: &str, file: &str) -> Result<String, Failure> {
+async fn save_to(client: &Client, endpoint: &str, wait: Wait, file: &str) -> Result<String, Failure> {
     let path = path_of(file);
     // Errors have etcd's texts, with the name that its tool gives the unfinished file.
     let part_name = format!("{file}.part");
@@ -121,7 +118,7 @@ async fn save_to(client: &Client, endpoint: &str, file: &str) -> Result<String, 
         "created temporary db file",
         &[("path", Field::text(&part.path().to_string_lossy()))],
     );
-    let Fetched { version, size, start } = fetch(client, endpoint, &mut writer).await?;
+    let Fetched { version, size, start } = fetch(client, endpoint, wait, &mut writer).await?;
     writer
         .into_file()
         .sync_all()
@@ -156,7 +153,7 @@ struct Fetched {
 }
 
 /// Receives a snapshot into `sink`, with a progress bar on a terminal.
-async fn fetch(client: &Client, endpoint: &str, mut sink: impl Write) -> Result<Fetched, Failure> {
+async fn fetch(client: &Client, endpoint: &str, wait: Wait, mut sink: impl Write) -> Result<Fetched, Failure> {
     let start = Instant::now();
     let opened = || {
         let text = "opened snapshot stream; downloading";
@@ -166,7 +163,7 @@ async fn fetch(client: &Client, endpoint: &str, mut sink: impl Write) -> Result<
         log_stream_error(&e);
         hints::advise(Failure::interrupted(e.with_code()), &e)
     };
-    let mut chunks = match client.snapshot().await {
+    let mut chunks = match wait.open_snapshot(client).await {
         Ok(chunks) => chunks,
         // Go's client gets the server's error as the first message of the stream.
         Err(e) if e.is_known() => {

@@ -1,6 +1,7 @@
 //! `etcdctl snapshot save`; and `status` and `restore`, which scripts for etcd 3.5 use.
 
 use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use dolmen_client::{Client, Config};
@@ -8,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::outputs::{Running, command, run};
 use crate::released::sample::{IDENTITY, Sample};
-use crate::server::{Port, Server, wait_for};
+use crate::server::{Port, Server, Start, wait_for};
 
 #[test]
 fn etcdctl_checks_and_restores_a_snapshot() {
@@ -81,6 +82,28 @@ fn a_save_that_cannot_connect_ends_and_says_why() {
     let down = Port::free()[0].address.to_string();
     run(&["ctl", "--endpoints", &down, "--dial-timeout=300ms", "snapshot", "save", &file]).exits(5).names("refused");
     assert_eq!(scratch.path().read_dir().expect("readable").count(), 0);
+}
+
+#[test]
+fn a_save_says_at_once_why_it_waits_and_outlasts_a_restart() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let file = scratch.path().join("s.db").display().to_string();
+    let start_save = |endpoint: &str| {
+        let mut save = Running::start(&mut command(&["ctl", "--endpoints", endpoint, "snapshot", "save", &file]));
+        let stderr = BufReader::new(save.child.stderr.as_mut().expect("a pipe"));
+        let warning = stderr.lines().map_while(Result::ok).find(|line| line.starts_with("warning:"));
+        (save, warning.expect("a warning"))
+    };
+    let ports = Port::free();
+    let (save, warning) = start_save(&ports[0].address.to_string());
+    let server = Start { ports: Some(ports), ..Start::on(&scratch.path().join("data")) }.spawn();
+    save.finish().ok().names("Snapshot saved");
+    assert!(warning.contains("up to 300 seconds") && warning.contains("connection refused"), "{warning}");
+
+    // Waiting longer does not help with a certificate that is not trusted.
+    let (save, warning) = start_save(&format!("https://{}", server.client[1].address));
+    save.kill();
+    assert!(warning.contains("up to 30 seconds"), "{warning}");
 }
 
 #[test]
