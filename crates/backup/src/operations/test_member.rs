@@ -1,17 +1,22 @@
 //! The temporary member of a drill. It runs behind sockets that no other process can reach, and is asked for its `HashKV` on
 //! the peer interface, which requires no user or password, whatever the cluster requires of clients.
 
-use std::io::{Read, Write};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use http::header::{CONNECTION, HOST};
+use http::{Request, StatusCode};
+use http_body_util::BodyExt;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
 
 use crate::repository::drills::{DrillError, DrillErrorKind};
 
@@ -108,27 +113,34 @@ enum Answer {
     NotYet,
 }
 
-fn ask(scratch: &Path, revision: i64) -> std::io::Result<Answer> {
+fn ask(scratch: &Path, revision: i64) -> io::Result<Answer> {
     let folder = std::fs::File::open(scratch)?;
-    let mut member = UnixStream::connect(format!("/proc/self/fd/{}/{PEER_SOCKET}", folder.as_raw_fd()))?;
-    member.set_read_timeout(Some(TIMEOUT))?;
-    let body = format!("{{\"revision\":{revision}}}");
-    let head = "GET /members/hashkv HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length:";
-    write!(member, "{head} {}\r\n\r\n{body}", body.len())?;
-    let mut answer = String::new();
-    member.read_to_string(&mut answer)?;
-    Ok(read_answer(&answer))
+    let socket = format!("/proc/self/fd/{}/{PEER_SOCKET}", folder.as_raw_fd());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let member = UnixStream::connect(socket).await?;
+        tokio::time::timeout(TIMEOUT, request_hash(member, revision)).await?.map_err(io::Error::other)
+    })
 }
 
-fn read_answer(answer: &str) -> Answer {
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
-    match head.split(' ').nth(1) {
-        Some("200") => {
+async fn request_hash(member: UnixStream, revision: i64) -> hyper::Result<Answer> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(member)).await?;
+    tokio::spawn(connection);
+    let request = Request::get("/members/hashkv").header(HOST, "localhost").header(CONNECTION, "close");
+    let request = request.body(json!({ "revision": revision }).to_string()).expect("its path and headers are valid");
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    let body = body.collect().await?.to_bytes();
+    Ok(read_answer(head.status, &String::from_utf8_lossy(&body)))
+}
+
+fn read_answer(status: StatusCode, body: &str) -> Answer {
+    match status {
+        StatusCode::OK => {
             let hash = serde_json::from_str(body).ok().and_then(|answer: Value| answer["hash"].as_u64());
             hash.map_or(Answer::NotYet, Answer::Hash)
         }
         // A revision that does not exist yet may still be applied from the log.
-        Some("400") if body.contains("compacted") => Answer::Refused(body.trim().to_owned()),
+        StatusCode::BAD_REQUEST if body.contains("compacted") => Answer::Refused(body.trim().to_owned()),
         _ => Answer::NotYet,
     }
 }
@@ -149,12 +161,17 @@ mod tests {
 
     #[test]
     fn hash_responses_are_classified() {
-        let answer = |status: &str, body: &str| read_answer(&format!("HTTP/1.1 {status}\r\nx: y\r\n\r\n{body}"));
-        assert_eq!(answer("200 OK", r#"{"compact_revision":3,"hash":77,"hash_revision":5}"#), Answer::Hash(77));
+        assert_eq!(
+            read_answer(StatusCode::OK, r#"{"compact_revision":3,"hash":77,"hash_revision":5}"#),
+            Answer::Hash(77)
+        );
         let compacted = "mvcc: required revision has been compacted";
-        assert_eq!(answer("400 Bad Request", &format!("{compacted}\n")), Answer::Refused(compacted.into()));
-        assert_eq!(answer("400 Bad Request", "mvcc: required revision is a future revision\n"), Answer::NotYet);
-        assert_eq!(answer("503 Service Unavailable", ""), Answer::NotYet);
-        assert_eq!(read_answer(""), Answer::NotYet);
+        assert_eq!(read_answer(StatusCode::BAD_REQUEST, &format!("{compacted}\n")), Answer::Refused(compacted.into()));
+        assert_eq!(
+            read_answer(StatusCode::BAD_REQUEST, "mvcc: required revision is a future revision\n"),
+            Answer::NotYet
+        );
+        assert_eq!(read_answer(StatusCode::SERVICE_UNAVAILABLE, ""), Answer::NotYet);
+        assert_eq!(read_answer(StatusCode::OK, ""), Answer::NotYet);
     }
 }
