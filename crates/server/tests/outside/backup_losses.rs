@@ -98,3 +98,13 @@ fn systemd_does_not_stop_a_unit_because_the_kernel_has_killed_its_drill() {
         assert!(unit.lines().any(|line| line == "OOMPolicy=continue"), "{unit}");
     }
 }
+
+#[test]
+fn restore_points_says_why_it_cannot_open_a_folder() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let repo = scratch.path().join("backups").display().to_string();
+    let points = || run(&["restore", "points", "--repo", &repo]).exits(128).names(&repo).omits("--from");
+    points().names("no such file or directory");
+    fs::write(&repo, "").expect("written");
+    points().names("not a directory");
+}

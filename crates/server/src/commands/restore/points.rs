@@ -4,6 +4,7 @@ use dolmen_admin::authors::{RevisionAuthors, with_author};
 use dolmen_admin::history::{beginning, revision_and_time};
 use dolmen_backup::command_line::{is_repository, open, refused, with_identities};
 use dolmen_backup::{Site, Timeline};
+use dolmen_cli::golang::io_text;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::{Args, Call, Command, Failure, Flag, ValueKind, escape, note};
 use dolmen_client::history::{Change, CoverageResponse, Moment};
@@ -125,8 +126,11 @@ fn run(call: &Call) -> Result<(), Failure> {
 
 /// Reads the archive of a repository, and connects to no member.
 fn of_repository(call: &Call, layout: &Layout, mut from: i64, mut to: i64) -> Result<(), Failure> {
-    if call.text("from").is_empty() || !is_repository(call.text("from")) {
-        return Err(Failure::bad_args("--from takes a backup repository: a directory or a URL"));
+    if !is_repository(call.text("from")) {
+        let folder = dolmen_backup::place(call.text("from"));
+        let why = std::fs::metadata(folder).map_or_else(|error| io_text(&error), |_| "not a directory".to_owned());
+        let failure = Failure::bad_args(format!("cannot open the backup repository {folder:?}: {why}"));
+        return Err(failure.hint("a repository is a directory or a URL"));
     }
     if !matches!(call.text("write-out"), "simple" | "json") {
         return Err(Failure::bad_args("--write-out must be simple or json"));
