@@ -8,4 +8,5 @@ export default [
   { rules: { eqeqeq: "error", "prefer-const": ["error", { destructuring: "all" }] } },
   { files: ["crates/console/web/**"], languageOptions: { globals: globals.browser } },
   { files: ["testing/console/**"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
+  { files: ["testing/clients/**"], languageOptions: { globals: globals.node } },
 ];

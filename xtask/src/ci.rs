@@ -41,6 +41,12 @@ pub const STAGES: &[Stage] = &[
         run: lint::shell,
     },
     Stage {
+        name: "ruff",
+        what: "format and lint the Python clients",
+        needs: &[Need::Program("ruff", "conda-forge has it")],
+        run: lint::python,
+    },
+    Stage {
         name: "actionlint",
         what: "lint the hosted workflows",
         needs: &[Need::Program("actionlint", "conda-forge has it")],
@@ -54,7 +60,7 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "web",
-        what: "format, lint and type-check the console's pages",
+        what: "format, lint and type-check the console's pages; format and lint the other JavaScript",
         needs: &[console::NPM],
         run: console::lint,
     },

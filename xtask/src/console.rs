@@ -10,6 +10,7 @@ use crate::run::{self, Arguments, Result};
 
 const TESTS: &str = "testing/console";
 const PAGES: &str = "crates/console/web";
+const NODE_CLIENT: &str = "testing/clients/node/client.js";
 const README_PICTURE: &str = "docs/images/console.png";
 
 pub const NPM: Need = Need::Program("npm", "install Node.js 20.19 or newer");
@@ -36,7 +37,7 @@ pub fn lint() -> Result {
     install()?;
     plan::all([
         prettier("--check"),
-        run::run(tool("eslint").args(["--config", &format!("{TESTS}/eslint.config.js"), PAGES, TESTS])),
+        run::run(tool("eslint").args(["--config", &format!("{TESTS}/eslint.config.js"), PAGES, TESTS, NODE_CLIENT])),
         run::run(tool("tsc").args(["--project", TESTS])),
     ])
 }
@@ -79,7 +80,7 @@ fn install() -> Result {
 }
 
 fn prettier(mode: &str) -> Result {
-    run::run(tool("prettier").args([mode, "--print-width=120", PAGES, &format!("{TESTS}/*.js")]))
+    run::run(tool("prettier").args([mode, "--print-width=120", PAGES, NODE_CLIENT, &format!("{TESTS}/*.js")]))
 }
 
 fn tool(name: &str) -> Command {

@@ -1,4 +1,5 @@
 //! Lints the repository's Go files with `go vet` and its shell scripts with shellcheck, except those in `unlinted.txt`.
+//! Ruff checks the Python clients.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,13 @@ fn files(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let found = tidy::files(&root).into_iter().filter(|path| wanted(path));
     let relative = found.filter_map(|path| Some(path.strip_prefix(&root).ok()?.to_owned()));
     relative.filter(|path| !is_exempt(path)).collect()
+}
+
+/// Runs Ruff's linter and its check of the format.
+pub fn python() -> Result {
+    let folder = run::root().join("testing/clients/python");
+    let ruff = |arguments: &[&str]| run::run(Command::new("ruff").args(arguments).arg("--no-cache").arg(&folder));
+    plan::all([ruff(&["check"]), ruff(&["format", "--check"])])
 }
 
 /// Runs shellcheck.

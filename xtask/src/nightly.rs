@@ -151,6 +151,12 @@ pub const STAGES: &[Stage] = &[
         run: || e2e(&SHORTENED),
     },
     Stage {
+        name: "libraries",
+        what: "six client libraries through a kill, a rolling restart and a compaction, beside etcd",
+        needs: SERVER_AND_GO,
+        run: || e2e(&["libraries"]),
+    },
+    Stage {
         name: "power-loss",
         what: "three members on ext4 and XFS lose power",
         needs: &[Need::Server],

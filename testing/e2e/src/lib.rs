@@ -24,6 +24,7 @@ mod kubernetes_storage;
 mod kubernetes_tests;
 mod leak;
 mod ledger;
+mod libraries;
 mod metrics;
 mod old_clients;
 mod operations;
@@ -78,6 +79,7 @@ fn tests() -> Vec<Test> {
     tests.extend(interop::tests());
     tests.extend(kube::tests());
     tests.extend(kubernetes_storage::tests());
+    tests.extend(libraries::tests());
     tests.extend(operations::tests());
     tests.extend(power_loss::tests());
     tests.extend(recovery::tests());

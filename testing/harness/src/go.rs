@@ -64,6 +64,8 @@ pub enum GoBinary {
     Certificates,
     Kill9,
     Rolling,
+    /// The client behind etcd's proxy in the test of client libraries.
+    Proxied,
     /// The workload of the twin test.
     Twin,
     /// Runs a program with delayed syncs.
@@ -114,6 +116,7 @@ impl GoBinary {
             GoBinary::Certificates => ("certificates", "", BUILD, "./cmd/certificates"),
             GoBinary::Kill9 => ("kill9", "", BUILD, "./cmd/kill9"),
             GoBinary::Rolling => ("rolling", "", BUILD, "./cmd/rolling"),
+            GoBinary::Proxied => ("proxied", "", BUILD, "./cmd/proxied"),
             GoBinary::Twin => ("twin", "", BUILD, "./cmd/twin"),
             GoBinary::Slowsync => ("slowsync", "", BUILD, "./cmd/slowsync"),
             GoBinary::Zones => ("zones", "", BUILD, "./cmd/zones"),

@@ -99,6 +99,12 @@ pub const STAGES: &[Stage] = &[
         run: || scenarios::run(&["age"]),
     },
     Stage {
+        name: "libraries",
+        what: "six client libraries through a kill, a rolling restart and a compaction, beside etcd",
+        needs: &[Need::Program("javac", "install a JDK"), Need::Program("mvn", "install the package maven")],
+        run: || e2e(&["libraries"]),
+    },
+    Stage {
         name: "salvage",
         what: "150 damaged directories of etcd 3.4 to 3.7 and Dolmen",
         needs: &[],

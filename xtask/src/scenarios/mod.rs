@@ -35,6 +35,7 @@ pub const GO_PROGRAMS: &[GoBinary] = &[
     GoBinary::Certificates,
     GoBinary::Kill9,
     GoBinary::Rolling,
+    GoBinary::Proxied,
     GoBinary::Slowsync,
     GoBinary::Walcheck,
     GoBinary::Boltcheck,
