@@ -53,7 +53,7 @@ pub(crate) fn apply(
             return Err(Failure::silent(1));
         }
         if name.starts_with(prefix) {
-            let shown = if redact::is_secret(name) { redact::HIDDEN } else { value };
+            let shown = if redact::is_secret(name) { redact::HIDDEN } else { &redact::flag_value(name, value) };
             let text = Field::text(&format!("{name}={shown}"));
             logger.log(
                 Level::Warn,

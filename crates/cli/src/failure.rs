@@ -93,7 +93,8 @@ impl Failure {
     /// The text, exit code and hints as a JSON object; `None` when it is silent.
     pub fn json(&self) -> Option<String> {
         let hints: Vec<String> = self.hints.iter().map(|hint| redact::without_secret_keys(hint)).collect();
-        let object = crate::json::Object::new().text("error", &redact::without_secret_keys(self.text()?));
+        let text = redact::without_secret_keys(&redact::without_user_info(self.text()?));
+        let object = crate::json::Object::new().text("error", &text);
         Some(object.int("exit_code", self.code.into()).texts("hints", &hints).end())
     }
 
@@ -101,7 +102,7 @@ impl Failure {
     pub(crate) fn lines(&self) -> String {
         let mut lines = String::new();
         if let Some(text) = &self.text {
-            lines.push_str(&format!("Error: {text}\n"));
+            lines.push_str(&format!("Error: {}\n", redact::without_user_info(text)));
         }
         for hint in &self.hints {
             lines.push_str(&format!("hint: {hint}\n"));

@@ -1,16 +1,65 @@
-//! Hides credentials that were written into a URL, or in place of a file's name. Nothing takes them there, but errors and
-//! logs quote what was given.
+//! Hides the credentials in a command line, in a URL, or in place of a file's name, because errors, logs and debug pages
+//! quote what was given.
 
 /// What is shown in place of a secret.
 pub const HIDDEN: &str = "(not shown)";
 const SECRET_KEY: &str = "(a secret key)";
 
+/// The value of a flag or of its variable, as it may be shown. A user's name stays visible.
+pub fn flag_value(name: &str, value: &str) -> String {
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    if !value.is_empty() && (name.ends_with("password") || name.ends_with("jwt-token")) {
+        return HIDDEN.to_owned();
+    }
+    match value.split_once(':') {
+        Some((user, _)) if name.ends_with("user") || name.ends_with("username") => format!("{user}:{HIDDEN}"),
+        _ => without_keys(value),
+    }
+}
+
+/// The words of a command line, as they may be shown.
+pub fn command_line(words: &[String]) -> Vec<String> {
+    let mut shown = Vec::new();
+    let mut previous_flag = "";
+    for word in words {
+        let is_flag = word.starts_with('-');
+        let masked = match word.split_once('=').filter(|_| is_flag) {
+            Some((flag, value)) => format!("{flag}={}", flag_value(flag, value)),
+            None => word.clone(),
+        };
+        // A word that looks like a flag can still be the value of the one before it.
+        shown.push(flag_value(previous_flag, &masked));
+        previous_flag = if is_flag && !word.contains('=') { word } else { "" };
+    }
+    shown
+}
+
+/// The [`command_line`] of this process, with the name of its program.
+pub fn own_command_line() -> Vec<String> {
+    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    command_line(&words)
+}
+
+/// Removes `user:password@` from the URLs in a text. Clients ignore that part of an endpoint, so it remains usable.
+pub fn strip_user_info(text: &str) -> String {
+    let mut parts = text.split("://");
+    let mut stripped = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_socket = stripped.ends_with("unix") || stripped.ends_with("unixs");
+        let authority = part.split(['/', ' ']).next().unwrap_or_default();
+        let host = authority.rfind('@').filter(|_| !is_socket).map_or(0, |at| at + 1);
+        stripped.push_str("://");
+        stripped.push_str(&part[host..]);
+    }
+    stripped
+}
+
 /// Hides the `user:password@` of the URLs in a text, and the values of options whose names suggest a secret.
-fn without_credentials(text: &str) -> String {
+pub fn without_credentials(text: &str) -> String {
     without_secret_options(&without_user_info(text))
 }
 
-fn without_user_info(text: &str) -> String {
+pub(crate) fn without_user_info(text: &str) -> String {
     let mut parts = text.split("://");
     let mut shown = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -108,6 +157,30 @@ mod tests {
         }
         let harmless = "s3://b/a@b?endpoint=http://h:1/a@b&sse-kms-key-id=alias/x&credentials-file=/key";
         assert_eq!(without_credentials(harmless), harmless);
+    }
+
+    #[test]
+    fn secrets_in_a_command_line_are_hidden() {
+        for (line, expected) in [
+            ("--user root:a:b --user=root:a=b --user root", "--user root:* --user=root:* --user root"),
+            ("--password a --password=b --password= c", "--password * --password=* --password= c"),
+            ("--password --a=b --name password c", "--password * --name password c"),
+            ("--auth-jwt-token a --auth-token simple", "--auth-jwt-token * --auth-token simple"),
+            ("--discovery-password a -discovery-password=b", "--discovery-password * -discovery-password=*"),
+            ("--endpoints=http://a:1,http://me:b@c:1", "--endpoints=http://a:1,http://*@c:1"),
+            ("-- --backup-repo az://c?sig=a --key=file", "-- --backup-repo az://c?sig=* --key=file"),
+        ] {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            assert_eq!(command_line(&words).join(" "), expected.replace('*', HIDDEN));
+        }
+    }
+
+    #[test]
+    fn stripped_endpoints_keep_their_addresses() {
+        assert_eq!(strip_user_info("http://me:a@b@h:1,https://me@i:1"), "http://h:1,https://i:1");
+        for socket in ["unix://etcd@1:0", "unixs:///run/etcd@1/socket"] {
+            assert_eq!(strip_user_info(socket), socket);
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use crate::command::Carry;
 use crate::flags::Value;
-use crate::{Call, env, golang, running, spelling, words};
+use crate::{Call, env, golang, redact, running, spelling, words};
 
 /// For each program: the executable name that selects it, and the subcommand that selects it under any other name.
 const PROGRAMS: [(&str, &str); 3] = [("etcd", "serve"), ("etcdctl", "ctl"), ("etcdutl", "utl")];
@@ -178,7 +178,7 @@ impl Suggestion {
         for entry in call.set.entries() {
             let public = |value: String| match entry.flag.carry {
                 Carry::No => None,
-                Carry::Value => Some(value),
+                Carry::Value => Some(redact::strip_user_info(&value)),
                 Carry::UpToColon => value.split(':').next().map(str::to_owned),
             };
             if entry.changed {

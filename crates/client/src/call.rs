@@ -49,6 +49,8 @@ pub(crate) struct Core {
     /// How long a call without a deadline waits for a connection.
     patience: Option<Duration>,
     require_leader: bool,
+    /// The only endpoint must get neither password nor token: see [`Config::withholds_login`].
+    withholds_login: bool,
 }
 
 struct Shared {
@@ -104,7 +106,15 @@ impl Core {
         let endpoints = config.endpoints.clone().into();
         let refreshing = tokio::sync::Mutex::new(());
         let shared = Arc::new(Shared { config, tls, token: Mutex::new(token), refreshing });
-        Ok(Core { shared, pool, endpoints, timeout: None, patience: None, require_leader: false })
+        Ok(Core {
+            shared,
+            pool,
+            endpoints,
+            timeout: None,
+            patience: None,
+            require_leader: false,
+            withholds_login: false,
+        })
     }
 
     /// The configuration, and the current token.
@@ -126,7 +136,8 @@ impl Core {
     pub fn at(&self, endpoint: &str) -> Core {
         let endpoints = vec![endpoint.to_owned()];
         let pool = Pool::new(&endpoints, self.shared.tls.clone(), Settings::of(&self.shared.config));
-        Core { pool, endpoints: endpoints.into(), ..self.clone() }
+        let withholds_login = self.shared.config.withholds_login(endpoint);
+        Core { pool, endpoints: endpoints.into(), withholds_login, ..self.clone() }
     }
 
     /// Bounds each call, including its retries. `None`: no bound.
@@ -313,6 +324,7 @@ impl Core {
     }
 
     async fn pick(&self, deadline: Option<Instant>) -> Result<Connection, Failure> {
+        self.check_token_may_be_sent().map_err(|error| Failure::new(error, None))?;
         let connect_deadline = || self.patience.and_then(|patience| Instant::now().checked_add(patience));
         match within(deadline.or_else(connect_deadline), self.pool.pick()).await {
             Some(connection) => Ok(connection),
@@ -365,6 +377,7 @@ impl Core {
         Q: Message,
         R: Message + Default,
     {
+        self.check_token_may_be_sent()?;
         let connection = self.pool.pick().await;
         let (frames, body) = mpsc::unbounded_channel();
         let streaming = self.streaming(&connection, path, Outgoing::Many(body), None);
@@ -392,7 +405,8 @@ impl Core {
         if self.require_leader {
             headers.insert("hasleader", HeaderValue::from_static("true"));
         }
-        if let Some(token) = self.token().filter(|_| authorized) {
+        // Another client may have fetched the shared token while this call waited for its connection.
+        if let Some(token) = self.token().filter(|_| authorized && !self.withholds_login) {
             headers.insert("token", token);
         }
         headers
@@ -421,6 +435,14 @@ impl Core {
         self.shared.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// A call is refused rather than made without its token, because it would get an anonymous user's answer.
+    fn check_token_may_be_sent(&self) -> Result<(), Error> {
+        if self.withholds_login && self.token().is_some() {
+            return Err(Error::login_withheld(&self.endpoints[0]));
+        }
+        Ok(())
+    }
+
     /// Whether a rejected call may succeed with a new token, or when simply repeated. A token from the configuration is
     /// never renewed.
     pub fn renews_token_for(&self, error: &Error) -> bool {
@@ -437,6 +459,9 @@ impl Core {
     /// with.
     pub async fn refresh_token(&self) -> Result<bool, Error> {
         let Some((name, password)) = self.credentials() else { return Ok(false) };
+        if self.withholds_login {
+            return Err(Error::login_withheld(&self.endpoints[0]));
+        }
         let refused = self.token();
         let _refreshing = self.shared.refreshing.lock().await;
         if self.token() != refused {

@@ -240,6 +240,9 @@ impl Client {
 
     /// This client restricted to one endpoint: for calls that ask a member about itself. It has its own connection and
     /// shares the token. An invalid endpoint is reported when it is dialed.
+    ///
+    /// If the configuration [withholds its login](Config::withholds_login) from the endpoint, a call that would send
+    /// the password or a token [fails](Error::is_login_withheld) instead.
     pub fn at(&self, endpoint: &str) -> Client {
         Client { core: self.core.at(endpoint) }
     }

@@ -139,6 +139,8 @@ enum Kind {
     Canceled,
     /// Detected by the client itself, without a status from a server.
     Client(String),
+    /// The call was not made, because the password or token would have left TLS.
+    LoginWithheld(String),
 }
 
 impl Error {
@@ -167,6 +169,15 @@ impl Error {
         Error { kind: Kind::Canceled, connection: None }
     }
 
+    pub(crate) fn login_withheld(url: &str) -> Error {
+        // A server has chosen this text.
+        let url = url.escape_debug();
+        let text = format!(
+            "{url} was not asked, because the login would be sent without TLS; add a URL of that member to the endpoints"
+        );
+        Error { kind: Kind::LoginWithheld(text), connection: None }
+    }
+
     pub(crate) fn with_connection(mut self, last: Option<Arc<ConnectionError>>) -> Error {
         self.connection = self.connection.or(last);
         self
@@ -178,7 +189,7 @@ impl Error {
             Kind::Etcd(code, ..) | Kind::Status(code, _) => *code,
             Kind::Deadline => Code::DeadlineExceeded,
             Kind::Canceled => Code::Canceled,
-            Kind::Client(_) => Code::Unknown,
+            Kind::Client(_) | Kind::LoginWithheld(_) => Code::Unknown,
         }
     }
 
@@ -194,7 +205,7 @@ impl Error {
     pub fn message(&self) -> &str {
         match &self.kind {
             Kind::Etcd(_, text, _) => text,
-            Kind::Status(_, text) | Kind::Client(text) => text,
+            Kind::Status(_, text) | Kind::Client(text) | Kind::LoginWithheld(text) => text,
             Kind::Deadline => "context deadline exceeded",
             Kind::Canceled => "context canceled",
         }
@@ -223,6 +234,11 @@ impl Error {
     /// True when the call exceeded its own time limit. A write may or may not have happened.
     pub fn is_timeout(&self) -> bool {
         matches!(self.kind, Kind::Deadline)
+    }
+
+    /// True when a call of [`crate::Client::at`] was not made, because the password or token would have left TLS.
+    pub fn is_login_withheld(&self) -> bool {
+        matches!(self.kind, Kind::LoginWithheld(_))
     }
 
     /// True when this is the etcd error with that text, one of [`text`].

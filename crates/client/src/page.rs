@@ -43,6 +43,12 @@ impl Config {
             && self.endpoints.iter().all(|named| named != url)
             && self.endpoints.iter().any(|named| is_tls(named))
     }
+
+    /// Whether there is a password or token that `url` must not get, because it is a
+    /// [TLS downgrade](Config::is_tls_downgrade).
+    pub fn withholds_login(&self, url: &str) -> bool {
+        (self.user.is_some() || self.token.is_some()) && self.is_tls_downgrade(url)
+    }
 }
 
 impl Client {

@@ -130,7 +130,7 @@ impl Destination {
         let call = call.environment(silent)?;
         if call.boolean("debug") {
             for (name, value) in call.inherited() {
-                let value = without_secret(name, &value);
+                let value = redact::flag_value(name, &value);
                 complain(format!("ETCDCTL_{}={value}\n", name.to_uppercase().replace('-', "_")));
             }
         }
@@ -244,15 +244,6 @@ impl Options {
     }
 }
 
-/// The value of a global flag, as it may be shown.
-fn without_secret(flag: &str, value: &str) -> String {
-    match (flag, value.split_once(':')) {
-        ("password" | "auth-jwt-token", _) if !value.is_empty() => redact::HIDDEN.to_owned(),
-        ("user", Some((name, _))) => format!("{name}:{}", redact::HIDDEN),
-        _ => redact::without_keys(value),
-    }
-}
-
 fn positive(limit: i64) -> Option<usize> {
     usize::try_from(limit).ok().filter(|limit| *limit > 0)
 }
@@ -286,7 +277,8 @@ pub fn user(user: &str, password: &str, prompt: &str) -> Result<Option<Auth>, Fa
     Ok(Some(Auth::User(name, password)))
 }
 
-/// The endpoints found by `--discovery-srv`, or else those of `--endpoints`.
+/// The endpoints found by `--discovery-srv`, or else those of `--endpoints`. A password in a URL has no effect, and is
+/// removed here so that no output can show it.
 ///
 /// # Errors
 /// A failed lookup (exit code 1).
@@ -301,7 +293,7 @@ async fn endpoints(call: &Call) -> Result<Vec<String>, Failure> {
             return Ok(found);
         }
     }
-    Ok(call.list("endpoints").iter().map(|endpoint| endpoint.trim().to_owned()).collect())
+    Ok(call.list("endpoints").iter().map(|endpoint| redact::strip_user_info(endpoint.trim())).collect())
 }
 
 fn only_secure(endpoints: Vec<String>) -> Vec<String> {

@@ -6,7 +6,7 @@ use dolmen_admin::history::{HistoryError, Thinned, sources};
 use dolmen_cli::moment::Moment;
 pub use dolmen_cli::moment::shown;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Failure, escape};
+use dolmen_cli::{Failure, escape, note};
 use dolmen_client::{Client, Code, Error, history};
 use jiff::ZonedDateTime;
 
@@ -32,7 +32,8 @@ pub async fn history_sources(link: &Link) -> Result<Vec<sources::HistorySource>,
 
 /// The member with the longest history: [`sources::history_source`].
 pub async fn history_source(link: &Link) -> Result<(Client, history::CoverageResponse), Failure> {
-    sources::history_source(&link.client, link.options.command_timeout).await.map_err(failure)
+    let not_asked = |error: Error| note(format!("Another member may have a longer history: {error}"));
+    sources::history_source(&link.client, link.options.command_timeout, not_asked).await.map_err(failure)
 }
 
 /// Like [`history_source`], but `None` on etcd.

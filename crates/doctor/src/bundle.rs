@@ -3,12 +3,13 @@
 use std::fmt::Debug;
 use std::io::{self, Write};
 
+use dolmen_cli::redact::strip_user_info;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use super::observations::{Cluster, Member, Observed};
-use super::report::{Report, without_credentials};
+use super::report::Report;
 
 pub fn write(report: &Report, cluster: &Cluster, out: impl Write) -> io::Result<()> {
     let mut bundle = json!({
@@ -49,7 +50,7 @@ fn dump(response: &Observed<impl Debug>) -> String {
 
 fn redact(value: &mut Value) {
     match value {
-        Value::String(text) => *text = without_credentials(text),
+        Value::String(text) => *text = strip_user_info(text),
         Value::Array(items) => items.iter_mut().for_each(redact),
         Value::Object(fields) => fields.values_mut().for_each(redact),
         _ => {}

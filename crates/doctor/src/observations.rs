@@ -97,6 +97,8 @@ pub struct Cluster {
     pub own_certificates: Vec<(String, Certificate)>,
     /// Whether this client accepts any certificate.
     pub skips_verification: bool,
+    /// There is a password or token, which advertised URLs without TLS do not get.
+    pub login_needs_tls: bool,
     /// The result of logging in; `None` without a password.
     pub login: Option<Observed<()>>,
     /// The endpoints that the user named.

@@ -1,6 +1,7 @@
 //! Findings, in the shape of `doctor -w json`.
 
 use dolmen_cli::escape;
+use dolmen_cli::redact::strip_user_info;
 use serde::Serialize;
 
 /// Limits for text that members control.
@@ -175,23 +176,9 @@ impl Verdict {
 
 /// Turns a text into one escaped line of limited length, without credentials.
 pub(super) fn line(text: &str) -> String {
-    let text = without_credentials(text);
+    let text = strip_user_info(text);
     match text.char_indices().nth(MAX_LINE_CHARS) {
         Some((end, _)) => escape::line(&text[..end]) + "...",
         None => escape::line(text),
     }
-}
-
-/// Removes `user:password@` from the URLs in a text. Clients ignore that part of an endpoint.
-pub(super) fn without_credentials(text: &str) -> String {
-    let mut pieces = text.split("://");
-    let mut out = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let authority = piece.split(['/', ' ']).next().unwrap_or_default();
-        let host = authority.rfind('@').map_or(0, |at| at + 1);
-
-        out.push_str("://");
-        out.push_str(&piece[host..]);
-    }
-    out
 }

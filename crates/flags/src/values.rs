@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dolmen_cli::{golang, units};
+use dolmen_cli::{golang, redact, units};
 
 use crate::old::{Replacement, deprecation, drops_v2, find_old};
 use crate::{Flag, FlagKind, Support, all, find, own_duration};
@@ -339,7 +339,7 @@ impl Values {
     fn settings(&self) -> String {
         let mut shown = BTreeMap::new();
         for (name, value) in &self.given {
-            let value = if is_secret(name) { "(not shown)".into() } else { dolmen_cli::redact::without_keys(value) };
+            let value = redact::flag_value(name, value);
             shown.insert(*name, if value.contains(char::is_whitespace) { format!("{value:?}") } else { value });
         }
         let makes_backups = !self.list("backup-repo").is_empty();
@@ -374,8 +374,7 @@ impl Values {
             );
         }
         for (variable, value) in &self.from_environment {
-            let value =
-                if is_secret(variable) { "(not shown)".into() } else { dolmen_cli::redact::without_keys(value) };
+            let value = redact::flag_value(variable, value);
             tracing::info!(
                 variable_name = variable,
                 variable_value = value,
@@ -393,7 +392,7 @@ impl Values {
             tracing::warn!("{warning}");
         }
         for (severity, note) in self.notes() {
-            let note = dolmen_cli::redact::without_keys(note);
+            let note = redact::without_keys(note);
             match severity {
                 Severity::Info => tracing::info!("{note}"),
                 Severity::Security => tracing::warn!(security = true, "{note}"),
@@ -413,26 +412,6 @@ impl Values {
             }
         }
     }
-}
-
-/// Passwords must not appear in logs.
-fn is_secret(flag_or_variable: &str) -> bool {
-    flag_or_variable.to_ascii_lowercase().ends_with("password")
-}
-
-/// The command line without passwords, for the log.
-pub fn without_secrets(mut words: Vec<String>) -> Vec<String> {
-    let flag = "discovery-password";
-    for at in 0..words.len() {
-        let word = words[at].trim_start_matches('-');
-        if word == flag && at + 1 < words.len() {
-            words[at + 1] = "(not shown)".to_owned();
-        } else if word.strip_prefix(flag).is_some_and(|rest| rest.starts_with('=')) {
-            words[at] = format!("--{flag}=(not shown)");
-        }
-        words[at] = dolmen_cli::redact::without_keys(&words[at]);
-    }
-    words
 }
 
 /// A suggestion for a misspelt flag; empty if no flag is similar.
@@ -562,13 +541,6 @@ mod tests {
             let values = parse(&[&flag, "--data-dir=/x", &format!("{flag}=anything"), &flag]);
             assert_eq!(values.expect("taken").text("data-dir"), "/x", "{name}");
         }
-    }
-
-    #[test]
-    fn passwords_are_not_in_the_log() {
-        let words = ["--name", "a", "--discovery-password", "b", "-discovery-password=c"].map(str::to_owned).to_vec();
-        let shown = without_secrets(words).join(" ");
-        assert_eq!(shown, "--name a --discovery-password (not shown) --discovery-password=(not shown)");
     }
 
     #[test]

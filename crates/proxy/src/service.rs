@@ -75,7 +75,7 @@ impl Proxy {
         }
         if !self.config.sync_interval.is_zero() {
             let proxy = self.clone();
-            tasks.spawn(async move { proxy.upstream.sync(proxy.config.sync_interval).await });
+            tasks.spawn(async move { proxy.upstream.sync(proxy.config.sync_interval, &proxy.config.upstream).await });
         }
         let proxy = self.clone();
         tasks.spawn(async move {

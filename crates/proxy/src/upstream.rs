@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_client::{Error, Forwarder, Streaming};
+use dolmen_client::{Config, Error, Forwarder, Streaming};
 use dolmen_grpc::{Budget, Code, Deadline, Hold, Status, within};
 use dolmen_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -112,14 +112,21 @@ impl Upstream {
         decode(within(deadline, DEADLINE_EXCEEDED, self.unary(path, &metadata, deadline, &request)).await??)
     }
 
-    /// Replaces the endpoints by the client URLs of the cluster's voters, at every interval.
-    pub async fn sync(&self, interval: Duration) {
+    /// Replaces the endpoints by the client URLs of the cluster's voters, at every interval. If `configured` has an
+    /// endpoint with TLS, other URLs without it are left out, because calls carry their clients' passwords and tokens.
+    pub async fn sync(&self, interval: Duration, configured: &Config) {
+        let mut reported = Vec::new();
         loop {
             tokio::time::sleep(interval).await;
             match self.ask(MEMBER_LIST, MemberListRequest { linearizable: true }, OWN_TIMEOUT).await {
                 Ok(MemberListResponse { members, .. }) => {
                     let voters = members.into_iter().filter(|member| !member.is_learner);
-                    let mut endpoints: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
+                    let (plain, mut endpoints): (Vec<String>, Vec<String>) =
+                        voters.flat_map(|member| member.client_ur_ls).partition(|url| configured.is_tls_downgrade(url));
+                    if !plain.is_empty() && plain != reported {
+                        tracing::warn!(urls = ?plain, "advertised URLs without TLS are not used, because --endpoints has TLS");
+                    }
+                    reported = plain;
                     endpoints.sort();
                     let mut forwarder = self.forwarder.lock();
                     if !endpoints.is_empty() && endpoints != forwarder.endpoints() {

@@ -30,7 +30,8 @@ pub async fn choose(call: &Call) -> Result<Choice, Failure> {
     let mut destination = Destination::read(call).await?;
     let local = if searches { local::choose(&destination.call, &destination.endpoints).await? } else { None };
     if let Some(found) = local.as_ref().map(|cluster| cluster.connection.clone()) {
-        destination.endpoints = found.endpoints.split(',').map(|endpoint| endpoint.trim().to_owned()).collect();
+        destination.endpoints =
+            found.endpoints.split(',').map(|endpoint| dolmen_cli::redact::strip_user_info(endpoint.trim())).collect();
         destination.secure.cacert = found.cacert;
         destination.secure.cert = found.cert;
         destination.secure.key = found.key;

@@ -30,6 +30,9 @@ pub enum DrainError {
     NotFound { name: String, members: Vec<pb::Member> },
     #[error("member {id:x} ({name}) is not safe to stop: {reason}")]
     Unsafe { id: u64, name: String, reason: UnsafeToStop },
+    /// `not_asked`: why the members whose answers are lacking were not asked.
+    #[error("cannot tell whether member {id:x} ({name}) is safe to stop")]
+    Unknown { id: u64, name: String, not_asked: Vec<Error> },
     #[error("no other voting member answers")]
     NoSuccessor,
 }
@@ -46,12 +49,15 @@ pub async fn drain(config: &Config, name: &str, id: Option<u64>, deadline: Insta
         return Err(DrainError::NotFound { name: name.to_owned(), members });
     };
     let others = voter_progress(config, &members, member.id, deadline.saturating_duration_since(Instant::now())).await;
-    if let Err(reason) = may_stop(&members, &member, &others) {
+    if let Err(reason) = may_stop(&members, &member, &others.progress) {
+        if !others.not_asked.is_empty() {
+            return Err(DrainError::Unknown { id: member.id, name: member.name, not_asked: others.not_asked });
+        }
         return Err(DrainError::Unsafe { id: member.id, name: member.name, reason });
     }
     let mut transfer = None;
     if member.id == leader_id {
-        let successor = best_successor(&others).ok_or(DrainError::NoSuccessor)?;
+        let successor = best_successor(&others.progress).ok_or(DrainError::NoSuccessor)?;
         transfer = Some((successor, within(&leader, deadline).move_leader(successor).await?));
     }
     Ok(Drained { member, transfer })

@@ -50,13 +50,15 @@ pub async fn history_sources(client: &Client, timeout: Duration) -> Result<Vec<H
 }
 
 /// The member with the longest history. Lengths differ, because a replaced member has to copy the history first. After
-/// the first response, other members get [`GRACE`] to respond.
+/// the first response, other members get [`GRACE`] to respond. `not_asked` gets an error for each member that may have a
+/// longer history, but was not asked because the login would have left TLS.
 ///
 /// # Errors
 /// No member could be asked, or none keeps a history.
 pub async fn history_source(
     client: &Client,
     timeout: Duration,
+    not_asked: impl FnMut(Error),
 ) -> Result<(Client, history::CoverageResponse), HistoryError> {
     let mut requests = CoverageRequests::new(client, timeout);
     for endpoint in client.endpoints() {
@@ -64,6 +66,7 @@ pub async fn history_source(
     }
     requests.ask_others().await;
     let (mut best, mut failed, mut end) = (None::<HistorySource>, None, None);
+    let (mut answered, mut withheld) = (BTreeSet::new(), Vec::new());
     loop {
         let next = requests.next();
         let next = match end {
@@ -72,20 +75,26 @@ pub async fn history_source(
         };
         let Some(source) = next else { break };
         if let Some(first) = source.first() {
+            answered.insert(source.member);
             end = end.or(Some(Instant::now() + GRACE));
             if best.as_ref().and_then(HistorySource::first).is_none_or(|known| first < known) {
                 best = Some(source);
             }
             // No history can be longer.
             if first.1 <= 1 {
+                withheld.clear();
                 break;
             }
+        } else if source.coverage.as_ref().is_err_and(Error::is_login_withheld) {
+            withheld.push(source);
         } else {
             // In a mixed cluster, etcd members answer `Unimplemented`. Prefer the error of a Dolmen member, which says
             // why the history could not be read.
             failed = failed.filter(|known: &Error| known.code() != Code::Unimplemented).or(source.coverage.err());
         }
     }
+    let unknown = requests.deduplicate(withheld).into_iter().filter(|source| !answered.contains(&source.member));
+    unknown.filter_map(|source| source.coverage.err()).for_each(not_asked);
     match best.map(|best| (best.client, best.coverage)) {
         Some((client, Ok(coverage))) => Ok((client, coverage)),
         _ => Err(failed.map_or(HistoryError::NoEndpoint, HistoryError::Request)),

@@ -313,10 +313,9 @@ fn debug_vars(local: &Local) -> String {
         "applied": status.applied,
     });
     let fds = metrics::fd_limit();
-    let args: Vec<String> = std::env::args().collect();
     format!(
         "{{\n\"cmdline\": {},\n\"file_descriptor_limit\": {},\n\"memstats\": {},\n\"raft.status\": {}\n}}\n",
-        json!(args),
+        json!(local.config().command_line),
         fds,
         json!({ "Sys": metrics::resident_bytes() }),
         raft

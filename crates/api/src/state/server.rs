@@ -85,6 +85,8 @@ pub struct Config {
     pub drain_timeout: Duration,
     /// How long a client may leave its responses unread while others are refused for lack of memory.
     pub stall_timeout: Duration,
+    /// The command line that `/debug/vars` shows to everyone, so without secrets.
+    pub command_line: Vec<String>,
     /// Host names allowed in plain HTTP requests. If empty or containing `*`: any.
     pub host_whitelist: BTreeSet<String>,
     /// Origins allowed by CORS. If empty: none; `*`: any.
@@ -127,6 +129,7 @@ impl Default for Config {
             keepalive_timeout: Duration::from_secs(20),
             drain_timeout: Duration::from_secs(2),
             stall_timeout: Duration::from_secs(10),
+            command_line: Vec::new(),
             host_whitelist: BTreeSet::from(["*".into()]),
             cors: BTreeSet::from(["*".into()]),
             enable_gateway: true,

@@ -253,3 +253,43 @@ async fn both_sides_must_agree_on_tls() {
     // Neither server received a call.
     assert_eq!((secure.count("/Put"), plain.count("/Put")), (0, 0));
 }
+
+/// A member that knows one token.
+async fn require_token(mut call: Call) {
+    let _: Option<()> = call.next().await;
+    if call.path.ends_with("/Authenticate") {
+        call.reply(&pb::AuthenticateResponse { token: "token".into(), ..Default::default() });
+    } else if call.header("token") == "token" {
+        call.reply(&());
+    } else {
+        call.end(dolmen_client::Code::InvalidArgument, dolmen_client::text::USER_EMPTY);
+    }
+}
+
+#[tokio::test]
+async fn a_login_leaves_tls_only_for_a_configured_endpoint() {
+    let authority = Authority::new();
+    let secure = Fake::start_with(Some(authority.server(&["127.0.0.1"], false)), require_token).await;
+    let plain = Fake::start(require_token).await;
+    let url = format!("http://{}", plain.address);
+    let tls = Some(Tls { ca_file: authority.path("ca.pem"), ..Tls::default() });
+    let anonymous = Config { tls, ..Config::new([secure.address.to_string()]) };
+    let with_password = Config { user: Some(("root".into(), "secret".into())), ..anonymous.clone() };
+    let with_token = Config { token: Some("token".into()), ..anonymous };
+
+    for config in [with_password.clone(), with_token] {
+        let client = common::bounded(Client::connect(config).await.unwrap()).at(&url);
+        assert!(client.status().await.unwrap_err().is_login_withheld());
+        assert!(client.snapshot().await.err().unwrap().is_login_withheld());
+        assert!(client.watch_once(dolmen_client::Watch::new("key")).await.err().unwrap().is_login_withheld());
+    }
+    assert_eq!(plain.count(""), 0);
+
+    // Without a token, authentication may be off. So the call is made, but no login follows it.
+    let lazy = common::bounded(Client::connect_lazily(with_password.clone()).unwrap());
+    assert!(lazy.at(&url).status().await.unwrap_err().is_login_withheld());
+    assert_eq!((plain.count("Status"), plain.count("Authenticate")), (1, 0));
+
+    let both = Config { endpoints: vec![secure.address.to_string(), url.clone()], ..with_password };
+    common::bounded(Client::connect_lazily(both).unwrap()).at(&url).status().await.unwrap();
+}

@@ -44,6 +44,9 @@ fn failure(error: &DrainError) -> Failure {
         DrainError::Leader(error) => leader_failure(error),
         DrainError::Request(error) => hints::failure(error),
         DrainError::NotFound { members, .. } => list_members(Failure::error(error), members),
+        DrainError::Unknown { not_asked, .. } => {
+            not_asked.iter().map(ToString::to_string).fold(Failure::error(error), Failure::hint)
+        }
         DrainError::Unsafe { .. } | DrainError::NoSuccessor => Failure::error(error),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dolmen_admin::cluster::leader::{self, LeaderError, most_caught_up, within};
+use dolmen_admin::cluster::leader::{self, LeaderError, best_successor, voter_progress, within};
 use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag};
 use dolmen_client::{Client, Error};
@@ -79,8 +79,10 @@ pub(crate) fn leader_failure(error: &LeaderError) -> Failure {
 async fn choose(options: &Options, deadline: Instant, leader: &Client, leader_id: u64) -> Result<u64, Failure> {
     let members = within(leader, deadline).member_list(true).await.map_err(|e| hints::failure(&e))?.members;
     let limit = deadline.saturating_duration_since(Instant::now());
-    match most_caught_up(&options.config()?, &members, leader_id, limit).await {
-        Some(id) => Ok(id),
-        None => Err(list_members(Failure::error("no other voting member answers"), &members)),
+    let voters = voter_progress(&options.config()?, &members, leader_id, limit).await;
+    match (best_successor(&voters.progress), voters.not_asked.first()) {
+        (Some(id), _) => Ok(id),
+        (None, Some(error)) => Err(list_members(Failure::error(error), &members)),
+        (None, None) => Err(list_members(Failure::error("no other voting member answers"), &members)),
     }
 }

@@ -175,7 +175,7 @@ impl Settings {
     pub fn read(call: &Call) -> Self {
         let text = |name| call.text(name).to_owned();
         Self {
-            endpoints: call.list("endpoints"),
+            endpoints: call.list("endpoints").iter().map(|url| dolmen_cli::redact::strip_user_info(url)).collect(),
             dial_timeout: call.duration("dial-timeout"),
             command_timeout: call.duration("command-timeout"),
             keepalive_time: call.duration("keepalive-time"),

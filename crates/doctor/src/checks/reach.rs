@@ -350,7 +350,13 @@ fn advertised_url(cluster: &Cluster, member: &pb::Member, url: &str) -> Verdict 
             && is_unnamed(cluster, url)
             && !matches!(cluster.login, Some(Err(_))) =>
         {
-            Verdict::unknown(format!("{name} was examined without a login."))
+            let verdict = Verdict::unknown(format!("{name} was examined without a login."));
+            if cluster.login_needs_tls && !is_tls(url) {
+                return verdict
+                    .evidence([format!("the login would be sent without TLS to {url}")])
+                    .fix("Name every member in --endpoints.");
+            }
+            verdict
                 .fix("Name every member in --endpoints, or allow a login at the advertised URLs.")
                 .command(cluster.ctl("doctor").top_level().switch("cluster"))
         }

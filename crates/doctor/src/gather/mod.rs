@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use dolmen_admin::cluster::conditions;
 use dolmen_admin::metrics::{self, FetchError};
+use dolmen_cli::redact::strip_user_info;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Cause, Client, Code, Config, probe_with_cause};
 use dolmen_host::address::{address, host, same_address};
@@ -25,7 +26,6 @@ use tokio::time::Instant;
 
 use super::Options;
 use super::observations::{Cluster, Contact, Identity, Missing, Observed, is_local, is_tls};
-use super::report::without_credentials;
 
 /// Time limit for collecting all observations. Doctor must finish within ten seconds, and needs the remainder for
 /// starting and printing.
@@ -176,11 +176,14 @@ impl From<FetchError> for Missing {
 /// machine. So it gets them if it must present a certificate from the user's own CA, or on request, and never in plain
 /// text if the user chose TLS.
 fn may_log_in(url: &str, config: &Config, trusts_advertised: bool) -> bool {
-    let chose_tls = config.tls.is_some() || config.endpoints.iter().any(|named| is_tls(named));
     let has_own_ca = config.tls.as_ref().is_some_and(|tls| tls.ca_file.is_some() && !tls.skip_verify);
     config.endpoints.iter().any(|named| named == url)
         || is_tls(url) && (has_own_ca || trusts_advertised)
-        || trusts_advertised && !chose_tls
+        || trusts_advertised && !chose_tls(config)
+}
+
+fn chose_tls(config: &Config) -> bool {
+    config.tls.is_some() || config.endpoints.iter().any(|named| is_tls(named))
 }
 
 /// Runs futures as tasks, and returns their results in order. Dropping it cancels them.
@@ -206,7 +209,7 @@ pub async fn cluster(config: &Config, options: &Options) -> Cluster {
 
 async fn ask_members(config: &Config, options: &Options) -> Cluster {
     let end = Instant::now() + TOTAL_TIMEOUT;
-    let endpoints: Vec<String> = config.endpoints.iter().map(|endpoint| without_credentials(endpoint)).collect();
+    let endpoints: Vec<String> = config.endpoints.iter().map(|endpoint| strip_user_info(endpoint)).collect();
     let mut ctl = options.ctl.clone().unwrap_or_else(|| ctl_for(config));
     if endpoints != config.endpoints {
         ctl = ctl.instead("endpoints", &endpoints.join(","));
@@ -225,6 +228,7 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         ctl,
         discovered: options.discovered.clone(),
         skips_verification: config.tls.as_ref().is_some_and(|tls| tls.skip_verify),
+        login_needs_tls: (config.user.is_some() || config.token.is_some()) && chose_tls(&config),
         own_certificates: own.map(|(path, certificate)| (path.display().to_string(), certificate)).collect(),
         ..Cluster::default()
     };
@@ -335,7 +339,7 @@ async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)>
     let urls = cluster
         .listed
         .iter()
-        .flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, without_credentials(url))));
+        .flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, strip_user_info(url))));
     let mut visits = Vec::new();
     for (id, url) in urls.filter(|(_, url)| !is_local_to_member(cluster, url) && !is_named(url)).take(MAX_ADVERTISED) {
         let is_known = cluster.named.iter().any(|named| named.member_id() == Some(id));

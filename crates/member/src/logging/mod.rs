@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dolmen_cli::{escape, stdio};
+use dolmen_cli::{escape, redact, stdio};
 use dolmen_flags::SettingsError;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
@@ -266,13 +266,23 @@ struct Fields {
 }
 
 impl Fields {
-    fn put(&mut self, field: &Field, value: Value) {
+    fn put(&mut self, field: &Field, mut value: Value) {
+        hide_credentials(&mut value);
         if field.name() == "message" {
             self.message = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         } else {
             // etcd's field names contain dashes, which Rust does not allow.
             self.rest.insert(field.name().replace('_', "-"), value);
         }
+    }
+}
+
+/// Any field may quote a URL from the settings.
+fn hide_credentials(value: &mut Value) {
+    match value {
+        Value::String(text) if text.contains("://") => *text = redact::without_credentials(text),
+        Value::Array(items) => items.iter_mut().for_each(hide_credentials),
+        _ => {}
     }
 }
 

@@ -168,6 +168,7 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<End, Failu
                             shadow.clone(),
                             parts.node.clone(),
                             config.listen_client[0].to_string(),
+                            registration.as_ref().map(|registration| registration.socket()),
                         ));
                     })
                     .await,

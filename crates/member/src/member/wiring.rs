@@ -131,6 +131,7 @@ pub fn api_options(
         request_timeout: Duration::from_secs(5) + 2 * config.election,
         keepalive_interval: config.keepalive_interval,
         keepalive_timeout: config.keepalive_timeout,
+        command_line: dolmen_cli::redact::own_command_line(),
         host_whitelist: config.host_whitelist.clone(),
         cors: config.cors.clone(),
         enable_gateway: config.enable_gateway,

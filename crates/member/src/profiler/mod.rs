@@ -43,9 +43,7 @@ async fn serve(page: &str, query: &str) -> Option<DebugPage> {
     let text = |text: String| DebugPage::new(StatusCode::OK, "text/plain; charset=utf-8", text.into());
     Some(match page {
         "" => DebugPage::new(StatusCode::OK, "text/html; charset=utf-8", INDEX.into()),
-        "cmdline" => {
-            text(std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join("\0"))
-        }
+        "cmdline" => text(dolmen_cli::redact::own_command_line().join("\0")),
         // Profiles already contain the names.
         "symbol" => text("num_symbols: 0\n".into()),
         "goroutine" | "threadcreate" => {

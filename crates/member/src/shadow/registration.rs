@@ -37,17 +37,9 @@ pub fn publish(registration: Option<&mut Registration>, config: &Config, cluster
         is_tls: is_tls(config),
         is_learner: settings.peer_url.is_some(),
         cluster_id,
-        endpoints: settings.etcd.endpoints.iter().map(|endpoint| without_login(endpoint)).collect(),
+        endpoints: settings.etcd.endpoints.clone(),
         cert: absolute(tls.cert_file).unwrap_or_default(),
         key: absolute(tls.key_file).unwrap_or_default(),
     };
     registration.publish(record).unwrap_or_else(warn);
-}
-
-/// Removes credentials, because all local users can read the record.
-fn without_login(endpoint: &str) -> String {
-    match endpoint.split_once("://").zip(endpoint.rsplit_once('@')) {
-        Some(((scheme, _), (_, address))) => format!("{scheme}://{address}"),
-        None => endpoint.to_owned(),
-    }
 }

@@ -1,6 +1,6 @@
 //! Compares the shadow with one endpoint after the other, and keeps the results across restarts.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -29,10 +29,17 @@ const PROMOTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The stored report, or an empty one.
 pub(super) fn load(file: &Path) -> ShadowReport {
-    ShadowReport::decode(&*RealDisk.read(file).unwrap_or_default()).unwrap_or_else(|error| {
+    let mut report = ShadowReport::decode(&*RealDisk.read(file).unwrap_or_default()).unwrap_or_else(|error| {
         tracing::warn!(%error, path = %file.display(), "the shadow's report is damaged; starting a new report");
         ShadowReport::default()
-    })
+    });
+    // Releases up to 0.5.0 stored the endpoints as they were given.
+    let of_endpoints = report.endpoints.iter_mut().flat_map(|side| [&mut side.endpoint, &mut side.error]);
+    let of_differences = report.differences.iter_mut().map(|difference| &mut difference.endpoint);
+    for text in of_endpoints.chain(of_differences).chain([&mut report.follow_error]) {
+        *text = dolmen_cli::redact::strip_user_info(text);
+    }
+    report
 }
 
 pub(super) fn save(shadow: &Shadow) -> Result<(), String> {
@@ -128,7 +135,9 @@ impl Side {
 }
 
 /// Runs until the member stops. The shadow's answers come from its client port at `own_url`, like those that clients get.
-pub async fn run(shadow: Arc<Shadow>, node: Handle, own_url: String) {
+/// If etcd's login would leave TLS there, they come from its Unix `socket`. Without one, the login goes to the port,
+/// which this process holds.
+pub async fn run(shadow: Arc<Shadow>, node: Handle, own_url: String, socket: Option<PathBuf>) {
     if !node.mirrors() {
         tokio::spawn(watch_promotion(shadow.clone(), node.clone()));
     }
@@ -136,6 +145,9 @@ pub async fn run(shadow: Arc<Shadow>, node: Handle, own_url: String) {
     // This process holds the port, and its certificate need not be valid for the address that it listens on.
     let tls = Some(Tls { skip_verify: true, ..etcd.tls.clone().unwrap_or_default() });
     let mut own = Side::new(own_url, Config { tls, ..etcd.clone() });
+    if let Some(socket) = socket.filter(|_| etcd.withholds_login(&own.state.endpoint)) {
+        own.config = Config { endpoints: vec![format!("unix://{}", socket.display())], tls: None, ..own.config };
+    }
     let mut sides: Vec<Side> = etcd.endpoints.iter().map(|url| Side::new(url.clone(), etcd.clone())).collect();
     let mut save_error = String::new();
     for at in (0..sides.len()).cycle() {

@@ -175,7 +175,11 @@ async fn upstream(call: &Call) -> Result<dolmen_client::Config, String> {
     let mut config = dolmen_client::Config::new(discovered.iter().map(Record::endpoint));
     if config.endpoints.is_empty() {
         let listed = call.list("endpoints");
-        config.endpoints = listed.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
+        config.endpoints = listed
+            .iter()
+            .map(|it| dolmen_cli::redact::strip_user_info(it.trim()))
+            .filter(|it| !it.is_empty())
+            .collect();
     }
     let limit = |flag, default| usize::try_from(call.int(flag)).ok().filter(|bytes| *bytes > 0).unwrap_or(default);
     config.max_request_bytes = limit("max-send-bytes", config.max_request_bytes);

@@ -46,7 +46,7 @@ pub fn main(arguments: Vec<String>) -> ExitCode {
         complain(format!("{error}\n"));
         return wrong_settings(&error);
     }
-    tracing::info!(args = ?dolmen_flags::values::without_secrets(words), "Running: ");
+    tracing::info!(args = ?dolmen_cli::redact::command_line(&words), "Running: ");
     values.log();
     match Config::new(&values) {
         Ok(config) => dolmen_member::run(config),
@@ -81,7 +81,7 @@ fn refuse(error: &FlagError) -> ExitCode {
             ExitCode::SUCCESS
         }
         FlagError::Usage(text) => {
-            complain(format!("{}\n{text}\n", help::USAGE));
+            complain(format!("{}\n{}\n", help::USAGE, dolmen_cli::redact::without_keys(text)));
             ExitCode::from(2)
         }
         FlagError::Shadowed(variable) => {

@@ -109,7 +109,7 @@ impl Remotes {
 
 fn start(call: &Call) -> Result<(), Failure> {
     let _first = logging::init(&LogConfig::default());
-    tracing::info!(args = ?std::env::args_os().collect::<Vec<_>>(), "Running: ");
+    tracing::info!(args = ?dolmen_cli::redact::own_command_line(), "Running: ");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(run(call)).map_err(Failure::error)
@@ -117,7 +117,11 @@ fn start(call: &Call) -> Result<(), Failure> {
 
 async fn run(call: &Call) -> Result<(), String> {
     let records = match found(call, call.text("trusted-ca-file")).await? {
-        found if found.is_empty() => call.list("endpoints").iter().map(|one| record(one)).collect::<Result<_, _>>()?,
+        found if found.is_empty() => call
+            .list("endpoints")
+            .iter()
+            .map(|one| record(&dolmen_cli::redact::strip_user_info(one)))
+            .collect::<Result<_, _>>()?,
         found => found,
     };
     if records.is_empty() {

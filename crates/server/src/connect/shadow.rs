@@ -61,6 +61,10 @@ pub(super) async fn choose(call: &Call, choice: Choice) -> Result<Choice, Failur
     for shadow in &shadows {
         let checked = async {
             target.check(&shadow.record)?;
+            if shadow.record.is_learner && need == Need::History && target.advertises_downgrade {
+                // The socket replaces the endpoints, so the client would no longer know that those have TLS.
+                return Err("the login would be sent without TLS to the members that a learner lists".to_owned());
+            }
             let at_shadow = options_for(shadow, need, &choice.options).await?;
             if need == Need::History {
                 check_history(&shadow.record, &at_shadow).await?;
@@ -126,6 +130,8 @@ struct Target {
     /// `None` if the cluster does not answer.
     cluster_id: Option<u64>,
     urls: Vec<String>,
+    /// A member advertises a URL from which the login is withheld.
+    advertises_downgrade: bool,
 }
 
 impl Target {
@@ -139,6 +145,9 @@ impl Target {
         let (list, coverage) = tokio::join!(client.member_list(false), client.history_coverage());
         if let Ok(pb::MemberListResponse { header, members }) = list {
             target.cluster_id = header.map(|header| header.cluster_id);
+            let config = options.config()?;
+            target.advertises_downgrade =
+                members.iter().flat_map(|member| &member.client_ur_ls).any(|url| config.withholds_login(url));
             target.urls.extend(members.into_iter().flat_map(|member| member.client_ur_ls));
             target.is_dolmen = coverage.is_ok();
         }

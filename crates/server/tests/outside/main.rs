@@ -14,6 +14,7 @@ mod backup_space;
 mod backup_timelines;
 mod backups;
 mod compat;
+mod credentials;
 mod disconnects;
 mod floods;
 mod folders;
