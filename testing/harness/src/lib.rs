@@ -5,6 +5,7 @@
 //! | [`process`] | one server process: its log, readiness, signals and exit |
 //! | [`member`] | a cluster of Dolmen or etcd members on loopback |
 //! | [`control_plane`] | Kubernetes' API server and controllers on such a cluster |
+//! | [`balancer`] | a TCP balancer in front of members, or one forwarded port |
 //! | [`ports`] | free ports |
 //! | [`netns`] | runs a program in its own network namespace |
 //! | [`namespaces`] | gives a scenario its own ports, processes and mounts |
@@ -19,6 +20,7 @@
 // Tests need real clocks, files and processes; the ban protects the core.
 #![allow(clippy::disallowed_methods)]
 
+pub mod balancer;
 pub mod builds;
 pub mod control_plane;
 pub mod draw;
