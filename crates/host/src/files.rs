@@ -1,7 +1,8 @@
-//! Reads files of any size with bounded memory.
+//! Reads files of any size with bounded memory, and tells whose they are.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// How much of the end of a file is read.
@@ -14,4 +15,9 @@ pub fn tail(path: &Path) -> io::Result<String> {
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
     Ok(text.split_once('\n').filter(|_| start > 0).map_or(&*text, |(_, whole)| whole).to_owned())
+}
+
+/// Whether a file belongs to root or to the caller.
+pub(crate) fn is_trusted(path: impl AsRef<Path>) -> bool {
+    std::fs::metadata(path).is_ok_and(|file| [0, rustix::process::geteuid().as_raw()].contains(&file.uid()))
 }

@@ -4,6 +4,7 @@
 //! Flags and variables are not validated: a wrong one may be the fault that doctor is asked to find.
 
 mod connection;
+mod environment;
 mod others;
 mod pod;
 mod settings;
@@ -13,14 +14,15 @@ mod unit;
 
 use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use dolmen_flags::{SettingsError, file, manifest, yaml};
 
 use self::connection::cluster_of;
+use self::environment::EnvironmentFile;
 use self::settings::{Settings, Start, Variable, intended_flag, is_path, of_arguments, of_config_file};
-use self::unit::{Service, variables};
+use self::unit::Service;
+use crate::files::is_trusted;
 use crate::processes::member_arguments;
 use crate::setup::CREDENTIALS;
 use crate::{Cluster, Connection, Local, Mistake, Pod, Supervisor, Unit, UnitState, host_root};
@@ -61,7 +63,7 @@ impl Host {
     fn of_installers(&self) -> Vec<Found> {
         let unit = |file: String| self.of_environment_file(&file, "dolmen");
         // The package installs this file without settings, also where only the tools are used.
-        let is_edited = |file: &String| file::text(file).map_or(true, |text| !variables(&text).is_empty());
+        let is_edited = |file: &String| EnvironmentFile::read(file).map_or(true, |read| !read.assignments.is_empty());
         // After a rollback to etcd, Dolmen's file remains on the machine.
         let is_replaced = || {
             self.is_enabled("etcd")
@@ -144,15 +146,20 @@ impl Host {
 
     fn of_environment_file(&self, file: &str, unit: &str) -> Found {
         let (mut service, mut source) = (self.service(unit), file.to_owned());
-        let mut assigned = variables(&file::text(file)?);
+        let EnvironmentFile { assignments: mut assigned, doubts } = EnvironmentFile::read(file)?;
         if !service.environment_files.contains(&source) {
             // A unit that starts the member itself, and without this file, has replaced the one that read it.
             if member_arguments(&service.start.arguments).is_some_and(|arguments| !arguments.is_empty()) {
                 assigned.retain(|(name, _)| name.starts_with("ETCDCTL_"));
                 source.clone_from(&service.start.file);
-            } else if member_arguments(&service.start.arguments).is_some() && service.environment_files.is_empty() {
+            } else if service.start.arguments.is_empty() {
+                service.doubts.extend(doubts);
+            } else {
                 let problem = format!("{unit}.service does not read {file}");
-                service.mistakes.push(Mistake { problem, fix: "Name that file in EnvironmentFile=" });
+                service.doubts.push(problem.clone());
+                if member_arguments(&service.start.arguments).is_some() && service.environment_files.is_empty() {
+                    service.mistakes.push(Mistake { problem, fix: "Name that file in EnvironmentFile=" });
+                }
             }
             service.start.variables.extend(Variable::all(assigned, file));
         }
@@ -180,7 +187,7 @@ impl Host {
 
     /// The service's `ETCDCTL_` variables take precedence; Kubespray sets some.
     fn cluster_of_service(&self, source: &str, service: Service) -> Cluster {
-        let Service { unit, mut start, mut mistakes, .. } = service;
+        let Service { unit, mut start, mut mistakes, doubts, .. } = service;
         if member_arguments(&start.arguments).is_some() {
             let named = unit.directive("WorkingDirectory").trim_start_matches('-');
             start.working_dir = Some(if named.is_empty() { "/" } else { named }.to_owned());
@@ -198,7 +205,7 @@ impl Host {
         if unit.name == "dolmen" && !member.unresolved.iter().any(|flag| flag == "data-dir") {
             member.flags.entry("data-dir".to_owned()).or_insert_with(|| self.path("/var/lib/dolmen"));
         }
-        let mut cluster = cluster_of(Local { supervisor: Supervisor::Unit(unit), mistakes, ..member }, None);
+        let mut cluster = cluster_of(Local { supervisor: Supervisor::Unit(unit), mistakes, doubts, ..member }, None);
         let mut of_ctl = start.with_prefix("ETCDCTL_");
         let Connection { endpoints, cacert, cert, key } = &mut cluster.connection;
         for (name, value) in [("endpoints", endpoints), ("cacert", cacert), ("cert", cert), ("key", key)] {
@@ -221,9 +228,4 @@ fn usable(cluster: Cluster) -> Found {
 
 fn is_readable(cluster: &Cluster) -> bool {
     !cluster.member.iter().filter_map(|member| member.config_error.as_ref()).any(SettingsError::is_denied)
-}
-
-/// Whether a file belongs to root or to the caller.
-fn is_trusted(path: &str) -> bool {
-    std::fs::metadata(path).is_ok_and(|file| [0, rustix::process::geteuid().as_raw()].contains(&file.uid()))
 }

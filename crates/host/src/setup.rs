@@ -34,6 +34,8 @@ pub struct Local {
     pub config_error: Option<SettingsError>,
     /// Lines of the member's files that do not have the effect that they seem to have.
     pub mistakes: Vec<Mistake>,
+    /// Why `flags` may differ from the settings with which the member starts, such as a file that cannot be parsed.
+    pub doubts: Vec<String>,
     pub supervisor: Supervisor,
     /// The member was not set up by a known installer and does not use the default port, or another process has that
     /// port. So only doctor may select it automatically.

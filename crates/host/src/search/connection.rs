@@ -3,10 +3,12 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use dolmen_types::conditions::CertificateFault;
 use dolmen_types::url::Url;
 
 use super::settings::Settings;
-use crate::certificates::{certificates_in, is_accepted};
+use crate::address::host;
+use crate::certificates::{authorities_beside, certificates_in, client_fault, is_accepted, server_fault};
 use crate::{Cluster, Connection, Local};
 
 /// The client certificates of etcdadm, kubeadm and k0s, relative to the directory of the CA certificate.
@@ -20,7 +22,8 @@ pub fn cluster_of(member: Local, client: Option<&str>) -> Cluster {
         match settings.get("trusted-ca-file").filter(|file| !file.is_empty()) {
             Some(authority) => {
                 [connection.cert, connection.key] = client_pair(settings, authority, client);
-                connection.cacert.clone_from(authority);
+                connection.cacert =
+                    separate_authority(settings, authority, &connection.endpoints).unwrap_or_else(|| authority.clone());
             }
             None => connection.cacert = authority(settings, &connection.endpoints).unwrap_or_default(),
         }
@@ -32,20 +35,33 @@ fn beside(file: &str, name: &str) -> String {
     Path::new(file).with_file_name(name).display().to_string()
 }
 
-/// Chooses a client certificate and its key. The server's own certificate may not allow client authentication.
+/// Chooses a client certificate and its key. The server's own certificate may not allow client authentication, or
+/// be from another CA than the clients' certificates.
 fn client_pair(settings: &Settings, authority: &str, client: Option<&str>) -> [String; 2] {
     let installed = |name: &str| ["crt", "key"].map(|suffix| beside(authority, &format!("{name}.{suffix}")));
     let own = |prefix: &str| {
         ["cert", "key"].map(|it| settings.get(&format!("{prefix}{it}-file")).cloned().unwrap_or_default())
     };
     let is_for_clients = |[file, _]: &[String; 2]| certificates_in(file.as_ref()).first().map(|it| it.is_for_clients());
+    let is_foreign =
+        |[file, _]: &[String; 2]| client_fault(file.as_ref(), authority.as_ref()) == Some(CertificateFault::Authority);
     let made = client.map(installed).filter(|[cert, _]| Path::new(cert).exists());
     let first = made.into_iter().chain(["client-", ""].map(own)).find(|[cert, _]| !cert.is_empty()).unwrap_or_default();
-    if is_for_clients(&first) != Some(false) {
+    if is_for_clients(&first) != Some(false) && !is_foreign(&first) {
         return first;
     }
     let mut others = INSTALLED_CLIENTS.map(installed).into_iter().chain([own("peer-")]);
-    others.find(|pair| is_for_clients(pair) == Some(true)).unwrap_or(first)
+    others.find(|pair| is_for_clients(pair) == Some(true) && !is_foreign(pair)).unwrap_or(first)
+}
+
+/// The file that verifies the member, if the CA of its clients has not signed its certificate. If its own CA is not on
+/// this machine, that is the certificate itself, which verifies no other member.
+fn separate_authority(settings: &Settings, of_clients: &str, endpoint: &str) -> Option<String> {
+    let (own, of_clients) = (Path::new(settings.get("cert-file")?), Path::new(of_clients));
+    server_fault(own, of_clients, host(endpoint)).filter(|fault| *fault == CertificateFault::Authority)?;
+    let of_peers = settings.get("peer-trusted-ca-file").map(Into::into);
+    let mut candidates = of_peers.into_iter().chain(authorities_beside([own, of_clients])).chain([own.to_owned()]);
+    Some(candidates.find(|file| is_accepted(own, file, endpoint))?.display().to_string())
 }
 
 /// The CA file that verifies a member that requires no client certificates, and so has no trusted CA in its settings.

@@ -52,6 +52,14 @@ impl Start {
         Some(&self.variables.iter().rfind(|variable| variable.name == name)?.value)
     }
 
+    /// Applies a word of `UnsetEnvironment=`: a name, or an assignment that must match the variable's final value.
+    pub fn unset(&mut self, word: &str) {
+        let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+        if value.is_none() || value == self.variable(name) {
+            self.variables.retain(|variable| variable.name != name);
+        }
+    }
+
     /// The variables that have `prefix` and a value, named as flags.
     pub fn with_prefix(&self, prefix: &str) -> Settings {
         let mut settings: Settings =

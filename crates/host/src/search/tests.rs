@@ -1,18 +1,29 @@
 //! Services as public guides and installers write them.
 
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
 use super::*;
+use crate::certificates::missing_intermediate;
 
 const UNIT: &str = "etc/systemd/system/store.service";
 
-/// The members on a machine with these files.
-fn members(files: &[(&str, &str)]) -> Vec<Local> {
+fn machine(files: &[(&str, &str)]) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for (file, text) in files {
         let path = root.path().join(file);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
     }
-    Host { root: root.path().display().to_string() }.search().into_iter().filter_map(|it| it.unwrap().member).collect()
+    root
+}
+
+fn clusters(root: &Path) -> Vec<Cluster> {
+    Host { root: root.display().to_string() }.search().into_iter().map(Result::unwrap).collect()
+}
+
+/// The members on a machine with these files.
+fn members(files: &[(&str, &str)]) -> Vec<Local> {
+    clusters(machine(files).path()).into_iter().filter_map(|cluster| cluster.member).collect()
 }
 
 #[test]
@@ -73,4 +84,100 @@ fn a_path_that_only_systemd_knows_is_not_guessed() {
     let found = members(&[(UNIT, "ExecStart=etcd --data-dir $STATE_DIRECTORY --client-cert-auth $UNSET --name a")]);
     assert_eq!(found[0].unresolved, ["data-dir"]);
     assert_eq!((found[0].path("data-dir"), found[0].flag("client-cert-auth")), (None, "true"));
+}
+
+#[test]
+fn variables_reach_the_member_as_they_do_under_systemd() {
+    for files in [
+        &[(UNIT, "EnvironmentFile=/e\nExecStart=etcd $ARGS"), ("e", "ARGS=\"\n  --debug\n  --name=a\n\"")][..],
+        &[(UNIT, "EnvironmentFile=/e\nExecStart=etcd"), ("e", "ETCD_NAME=a\nNOTE='\nETCD_NAME=b\n'")],
+        &[
+            (UNIT, "EnvironmentFile=/e/*.env\nExecStart=etcd"),
+            ("e/1.env", "ETCD_NAME=b"),
+            ("e/2.env", "ETCD_NAME=a"),
+            ("e/3.old", "ETCD_NAME=c"),
+        ],
+        &[(UNIT, "Environment=ETCD_NAME=a 'NOTE=\"b'\nUnsetEnvironment=ETCD_NAME=b\nExecStart=etcd")],
+        &[(UNIT, "Environment=ARGS=--name=b\nUnsetEnvironment=ARGS\nExecStart=etcd --name=a $ARGS")],
+        &[(UNIT, "Environment=ETCD_NAME=b\nExecStart=/usr/bin/env ETCD_NAME=a etcd")],
+    ] {
+        let found = members(files);
+        assert_eq!((found[0].flag("name"), &found[0].doubts[..]), ("a", &[][..]), "{files:?}");
+    }
+}
+
+#[test]
+fn settings_that_may_not_be_the_members_have_a_doubt() {
+    const OWN: &str = "etc/systemd/system/dolmen.service";
+    const READS: &str = "EnvironmentFile=/etc/default/dolmen\nExecStart=/usr/bin/dolmen serve";
+    for (more, file, words) in [
+        ("", "", None),
+        ("ExecStart=/usr/bin/ionice -c2 /usr/bin/dolmen serve", "", None),
+        ("EnvironmentFile=-/absent/*", "", None),
+        ("EnvironmentFile=/file", "ETCD_DATA_DIR=\"/data", Some("never closed")),
+        ("EnvironmentFile=-/file", "ETCD_DATA_DIR=/data\0", Some("not UTF-8")),
+        ("EnvironmentFile=/absent", "", Some("does not exist")),
+        ("EnvironmentFile=-%h/file", "", Some("only systemd knows")),
+        ("EnvironmentFile=\nEnvironmentFile=/file", "", Some("does not read")),
+        ("ExecStart=/file", "#!/bin/sh\nexec dolmen serve --data-dir $HOME", Some("other settings")),
+        ("ExecStart=/file", "#!/bin/sh\n. /more\nexec etcd --name=a", Some("other settings")),
+    ] {
+        let unit = format!("{READS}\n{more}");
+        let found = members(&[(OWN, &unit), ("etc/default/dolmen", "ETCD_NAME=a"), ("file", file)]);
+        let doubts = found[0].doubts.join("\n");
+        assert!(words.map_or(doubts.is_empty(), |words| doubts.contains(words)), "{more}: {doubts}");
+    }
+}
+
+/// A certificate in PEM format, and the means to sign others with it.
+fn certificate(name: &str, is_ca: bool, issuer: Option<&Issuer<KeyPair>>) -> (String, Issuer<'static, KeyPair>) {
+    let (mut params, key) = (CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = if is_ca { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::NoCa };
+    let signed = issuer.map_or_else(|| params.self_signed(&key), |issuer| params.signed_by(&key, issuer));
+    (signed.unwrap().pem(), Issuer::new(params, key))
+}
+
+const SECURED: &str = "ExecStart=etcd --listen-client-urls=https://127.0.0.1:2379 --trusted-ca-file=/pki/ca.crt \
+    --cert-file=/pki/server.crt --peer-cert-file=/pki/peer.crt";
+
+#[test]
+fn a_member_is_verified_by_the_ca_that_signed_it_and_shown_a_certificate_that_it_trusts() {
+    let (clients, of_clients) = certificate("clients", true, None);
+    let (servers, of_servers) = certificate("servers", true, None);
+    let peer = certificate("peer", false, Some(&of_clients)).0;
+    for (issuer, servers_file, expected) in [
+        (&of_clients, "pki/servers.crt", ["ca.crt", "server.crt"]),
+        (&of_servers, "pki/servers.crt", ["servers.crt", "peer.crt"]),
+        (&of_servers, "elsewhere/servers.crt", ["server.crt", "peer.crt"]),
+    ] {
+        let server = certificate("server", false, Some(issuer)).0;
+        let root = machine(&[
+            (UNIT, SECURED),
+            ("pki/ca.crt", &clients),
+            (servers_file, &servers),
+            ("pki/server.crt", &server),
+            ("pki/peer.crt", &peer),
+        ]);
+        let Connection { cacert, cert, .. } = &clusters(root.path())[0].connection;
+        assert_eq!([cacert, cert].map(|path| unit::file_name(path)), expected);
+    }
+}
+
+#[test]
+fn an_intermediate_is_missing_only_if_it_completes_the_chain() {
+    let (root, of_root) = certificate("root", true, None);
+    let (intermediate, of_intermediate) = certificate("intermediate", true, Some(&of_root));
+    let (separate, of_separate) = certificate("separate", true, None);
+    let leaf = |issuer| certificate("server", false, Some(issuer)).0;
+    for (server, expected) in [
+        (leaf(&of_intermediate), Some("intermediate.pem")),
+        (leaf(&of_intermediate) + &intermediate, None),
+        (leaf(&of_separate), None),
+    ] {
+        let files = [("ca.crt", &*root), ("intermediate.pem", &intermediate), ("a.crt", &separate), ("own", &server)];
+        let folder = machine(&files);
+        let path = |name: &str| folder.path().join(name);
+        assert_eq!(missing_intermediate(&path("own"), &path("ca.crt"), "127.0.0.1"), expected.map(path));
+    }
 }

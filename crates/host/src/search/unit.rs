@@ -6,8 +6,10 @@ use std::path::Path;
 
 use dolmen_flags::{FlagKind, file};
 
+use super::environment::EnvironmentFile;
 use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
+use crate::processes::member_arguments;
 use crate::setup::CREDENTIALS;
 use crate::{Mistake, Unit, UnitState};
 
@@ -22,6 +24,8 @@ const UNIT_DIRS: [&str; 6] = [
 ];
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
+/// The commands of a shell that change the variables or the working directory of the programs that it starts.
+const SHELL_SETUP: [&str; 4] = [".", "source", "export", "cd"];
 
 #[derive(Default)]
 pub struct Service {
@@ -30,6 +34,8 @@ pub struct Service {
     pub start: Start,
     pub environment_files: Vec<String>,
     pub mistakes: Vec<Mistake>,
+    /// See [`crate::Local::doubts`].
+    pub doubts: Vec<String>,
     /// One of its files exists, and cannot be read.
     pub is_incomplete: bool,
 }
@@ -91,19 +97,21 @@ impl Host {
 
     pub(super) fn service(&self, name: &str) -> Service {
         let mut service = Service { unit: Unit { name: name.to_owned(), ..Unit::default() }, ..Service::default() };
-        let mut environment_files = Vec::new();
+        let (mut environment_files, mut unset) = (Vec::new(), Vec::new());
         for path in self.unit_files(name) {
-            let text = service.read(&path);
+            let text = service.or_incomplete(file::text(&path).map_err(String::from));
             service.is_incomplete |= !is_trusted(&path);
             service.unit.files.push(path.clone());
-            for (key, value) in assignments(&text, " ") {
+            for (key, value) in directives(&text) {
                 let value = self.with_specifiers(&value, name);
                 match key.as_str() {
                     "ExecStart" => (service.start.file, service.start.arguments) = (path.clone(), words(&value)),
                     "Environment" if value.is_empty() => service.start.variables.clear(),
                     "Environment" => {
-                        service.start.variables.extend(Variable::all(variables(&words(&value).join("\n")), &path));
+                        service.start.variables.extend(Variable::all(assignments(&words(&value)), &path));
                     }
+                    "UnsetEnvironment" if value.is_empty() => unset.clear(),
+                    "UnsetEnvironment" => unset.extend(words(&value)),
                     "EnvironmentFile" if value.is_empty() => environment_files.clear(),
                     "EnvironmentFile" => environment_files.push(value),
                     "LoadCredential" if value.is_empty() => service.unit.credentials.clear(),
@@ -123,17 +131,46 @@ impl Host {
         let directory = ("CREDENTIALS_DIRECTORY".to_owned(), format!("{CREDENTIALS}/{name}.service"));
         service.start.variables.extend(Variable::all([directory], "systemd"));
         for named in environment_files {
-            let path = self.path(named.trim_start_matches('-'));
-            if self.existing(named.trim_start_matches('-')).is_some() {
-                service.add_environment(&path);
-                service.unit.files.push(path.clone());
-            } else if !named.starts_with('-') && !named.contains(['*', '%']) {
+            self.read_environment_files(&named, &mut service);
+        }
+        for word in unset {
+            service.start.unset(&word);
+        }
+        self.resolve_command(&mut service);
+        service
+    }
+
+    /// `named`: the value of an `EnvironmentFile=`. It may have wildcards, and a leading `-` if it need not exist.
+    fn read_environment_files(&self, named: &str, service: &mut Service) {
+        let pattern = named.trim_start_matches('-');
+        let mut found: Vec<String> = self.existing(pattern).into_iter().collect();
+        if found.is_empty() && pattern.contains('%') {
+            service.doubts.push(format!("only systemd knows which file EnvironmentFile={named} means"));
+        } else if found.is_empty() && pattern.contains(['*', '?', '[']) {
+            found = self.matching(pattern).map_err(|why| service.doubts.push(why)).unwrap_or_default();
+        }
+        if found.is_empty() {
+            let path = self.path(pattern);
+            if !named.starts_with('-') && !named.contains('%') {
+                service.doubts.push(format!("the EnvironmentFile {path} does not exist"));
                 service.unit.missing_files.push(path.clone());
             }
             service.environment_files.push(path);
         }
-        self.resolve_command(&mut service);
-        service
+        for path in found {
+            service.add_environment(&path);
+            service.unit.files.push(path.clone());
+            service.environment_files.push(path);
+        }
+    }
+
+    /// The paths that match a pattern with wildcards, sorted.
+    fn matching(&self, pattern: &str) -> Result<Vec<String>, String> {
+        let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
+        let failed = |error: &dyn std::fmt::Display| format!("cannot list the files of {pattern}: {error}");
+        let paths = glob::glob_with(&(glob::Pattern::escape(&self.root) + pattern), options);
+        let paths = paths.map_err(|error| failed(&error))?;
+        paths.map(|path| path.map(|path| path.display().to_string()).map_err(|error| failed(&error))).collect()
     }
 
     fn with_specifiers(&self, text: &str, name: &str) -> String {
@@ -180,13 +217,17 @@ impl Host {
         let Some(first) = start.arguments.first_mut() else { return };
         *first = first.trim_start_matches(['-', '+', '!', ':']).to_owned();
         service.unit.program = self.path(first);
-        let inner = match &start.arguments[..] {
-            [shell, option, line] if shell.ends_with("sh") && option == "-c" => Some(words(line)),
-            _ => script_command(&service.unit.program).inspect(|_| start.file.clone_from(&service.unit.program)),
+        let (inner, script) = match &start.arguments[..] {
+            [shell, option, line] if shell.ends_with("sh") && option == "-c" => (Some(words(line)), line.clone()),
+            _ => {
+                let script = small_script(&service.unit.program).unwrap_or_default();
+                (script_command(&script).inspect(|_| start.file.clone_from(&service.unit.program)), script)
+            }
         };
+        let has_setup = inner.is_some() && has_shell_setup(&script);
         let command = inner.unwrap_or_else(|| start.arguments.clone());
-        let command =
-            command.iter().skip_while(|word| word.contains('=') || ["exec", "env"].contains(&file_name(word)));
+        let is_prefix = |word: &&String| word.contains('=') || ["exec", "env"].contains(&file_name(word));
+        let (prefix, command) = command.split_at(command.iter().take_while(is_prefix).count());
         let mut arguments: Vec<String> = Vec::new();
         for word in command {
             let expanded = expand(word, start);
@@ -194,21 +235,35 @@ impl Host {
             let is_unknown_value = expanded.is_empty() && arguments.last().is_some_and(|flag| needs_value(flag));
             arguments.extend(if is_unknown_value { vec![word.clone()] } else { expanded });
         }
+        let prefix: Vec<String> = prefix.iter().flat_map(|word| expand(word, start)).collect();
+        start.variables.extend(Variable::all(assignments(&prefix), &start.file));
+        // A program such as `ionice` passes its last arguments on.
+        let shows_member = (0..arguments.len()).any(|at| member_arguments(&arguments[at..]).is_some());
+        let is_computed = prefix.iter().any(|word| word.starts_with("ETCD_") && word.contains('$'));
+        if has_setup || is_computed || !shows_member {
+            service.doubts.push(format!("{} may give the member other settings", service.unit.program));
+        }
         start.arguments = arguments;
     }
 }
 
 impl Service {
-    fn read(&mut self, path: &str) -> String {
-        file::text(path).inspect_err(|_| self.is_incomplete = true).unwrap_or_default()
+    /// Records why one of its files cannot be read.
+    fn or_incomplete<T: Default>(&mut self, content: Result<T, String>) -> T {
+        self.is_incomplete |= content.is_err();
+        content.map_err(|why| self.doubts.push(why)).unwrap_or_default()
     }
 
     fn add_environment(&mut self, path: &str) {
-        let assigned = variables(&self.read(path));
+        let EnvironmentFile { assignments: assigned, doubts } = self.or_incomplete(EnvironmentFile::read(path));
+        self.doubts.extend(doubts);
         for (name, value) in &assigned {
             if name.starts_with("export ETCD_") {
                 let problem = format!("systemd ignores the line `{name}` in {path}");
                 self.mistakes.push(Mistake { problem, fix: "Remove the word `export` from each line" });
+            } else if name.starts_with("--") {
+                let problem = format!("systemd ignores the line with {name} in {path}");
+                self.mistakes.push(Mistake { problem, fix: "Put a value that has several lines in quotes" });
             } else if name.starts_with("ETCD_") && value.contains(" #") {
                 let problem = format!("systemd reads the comment after {name} in {path} as part of its value");
                 self.mistakes.push(Mistake { problem, fix: "Move each comment to a line of its own" });
@@ -229,13 +284,22 @@ pub fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// The line of a small script that starts a member, unless it depends on the script's own arguments or variables.
-fn script_command(path: &str) -> Option<Vec<String>> {
+/// The text of a program, if it is a small script.
+fn small_script(path: &str) -> Option<String> {
     std::fs::metadata(path).ok().filter(|file| file.is_file() && file.len() < MAX_SCRIPT_BYTES && is_trusted(path))?;
-    let text = file::text(path).ok().filter(|text| text.starts_with("#!"))?.replace("\\\n", "");
+    Some(file::text(path).ok().filter(|text| text.starts_with("#!"))?.replace("\\\n", ""))
+}
+
+fn has_shell_setup(script: &str) -> bool {
+    let code = script.lines().filter(|line| !line.trim_start().starts_with('#'));
+    code.flat_map(|line| line.split([' ', '\t', ';'])).any(|word| SHELL_SETUP.contains(&word))
+}
+
+/// The line of a script that starts a member, unless it depends on the script's own arguments or variables.
+fn script_command(text: &str) -> Option<Vec<String>> {
     let lines = text.lines().filter(|line| !line.contains('$'));
     let mut commands = lines.map(|line| words(line.trim_start().trim_start_matches("exec ")));
-    commands.rfind(|command| command.len() > 1 && crate::processes::member_arguments(command).is_some())
+    commands.rfind(|command| command.len() > 1 && member_arguments(command).is_some())
 }
 
 /// Whether a word is a member's flag whose value is the next word.
@@ -253,7 +317,7 @@ fn expand(word: &str, start: &Start) -> Vec<String> {
     vec![start.variables.iter().rev().fold(word.to_owned(), replace)]
 }
 
-/// Splits at blanks outside quotes.
+/// Splits at white space outside quotes.
 fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut letters = line.chars();
@@ -265,7 +329,7 @@ fn words(line: &str) -> Vec<String> {
                 quote = Some(letter);
             }
             _ if quote == Some(letter) => quote = None,
-            (' ' | '\t', None) => words.extend(word.take()),
+            (' ' | '\t' | '\n' | '\r', None) => words.extend(word.take()),
             _ => word.get_or_insert_default().push(letter),
         }
     }
@@ -273,22 +337,17 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// Parses `NAME=VALUE` lines. Lines continued by a backslash are joined with `joint`. A `--flag` line without `=` gives
-/// a name with an empty value.
-fn assignments(text: &str, joint: &str) -> Vec<(String, String)> {
+/// Parses the `NAME=VALUE` lines of a unit. A `--flag` line without `=` gives a name with an empty value.
+fn directives(text: &str) -> Vec<(String, String)> {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])).collect();
     let assignment = |line: &str| {
         let (name, value) = line.split_once('=').or(line.trim_start().starts_with("--").then_some((line, "")))?;
         Some((name.trim().to_owned(), value.trim().to_owned()))
     };
-    lines.join("\n").replace("\\\n", joint).lines().filter_map(assignment).collect()
+    lines.join("\n").replace("\\\n", " ").lines().filter_map(assignment).collect()
 }
 
-/// The assignments of an `EnvironmentFile`.
-pub fn variables(text: &str) -> Vec<(String, String)> {
-    let unquoted = |(name, value): (String, String)| {
-        let inner = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-        (name, inner.unwrap_or(&value).to_owned())
-    };
-    assignments(text, "").into_iter().map(unquoted).collect()
+/// The words of the form `NAME=VALUE`.
+fn assignments(words: &[String]) -> impl Iterator<Item = (String, String)> {
+    words.iter().filter_map(|word| word.split_once('=')).map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
