@@ -236,7 +236,7 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
             .fix("Keep its data, and correct the setting that members.connections names.")
     } else if is_connected_to && cluster.peer_ports.iter().any(answers) {
         Verdict::fail(format!("{name} runs, but cannot join the other members, so it serves no clients."))
-            .fix("Run doctor on its machine. Check its peer certificate and CA, its cluster id and its firewall.")
+            .fix("Run doctor on its machine, or read its log: only there does it show why.")
     } else if is_connected_to
         && !cluster
             .members
@@ -399,6 +399,11 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
             _ if member.is_some_and(|member| member.is_read_replica()) => {
                 Verdict::pass(format!("{name} is a read replica."))
             }
+            // Only the learner itself knows whether it is a read replica.
+            _ if !member.is_some_and(|it| it.metrics.is_ok() || it.switch("read-replica").is_ok()) => Verdict::unknown(
+                format!("Cannot tell whether the learner {name} is a read replica, or was meant to vote."),
+            )
+            .fix("Run doctor on its machine, or add it to --endpoints."),
             _ => Verdict::warn(format!("{name} is still a learner, and does not vote."))
                 .fix("Promote the learner, unless it is meant to stay a learner.")
                 .command(cluster.ctl(&format!("member promote {:x}", learner.id))),
