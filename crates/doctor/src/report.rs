@@ -128,6 +128,11 @@ impl Verdict {
         Verdict { fix: fix.into(), ..self }
     }
 
+    /// Puts a sentence before the fix.
+    pub fn caution(self, sentence: &str) -> Verdict {
+        Verdict { fix: format!("{sentence} {}", self.fix), ..self }
+    }
+
     pub fn command(self, command: impl ToString) -> Verdict {
         Verdict { command: command.to_string(), ..self }
     }

@@ -21,8 +21,8 @@ pub fn with_peers(cluster: &Cluster) -> impl Iterator<Item = &Member> {
 }
 
 pub fn links(cluster: &Cluster) -> Option<Verdict> {
-    const FIX: &str =
-        "Check the firewalls, the MTU and the peer certificates, and that each member listens at its listed peer URL.";
+    const FIX: &str = "Read the logs of both members, or run doctor on their machines. Check that each listens at its \
+        listed peer URL, and check their TLS settings, the firewalls and the MTU.";
     let mut running: Vec<_> = cluster.listed.iter().filter(|listed| cluster.presence(listed) == Presence::Up).collect();
     // A member that has lost its files disconnects from its peers on purpose. `reach.suspended` reports that.
     running.retain(|listed| !cluster.member(listed.id).is_some_and(is_suspended));

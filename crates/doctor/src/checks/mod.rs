@@ -8,6 +8,7 @@ mod data;
 mod exposure;
 mod host;
 mod kubernetes;
+mod login;
 mod machine;
 mod members;
 mod network;
@@ -40,6 +41,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("host.log_disk", host::log_disk::placement),
     ("host.restarts", host::running::restarts),
     ("host.api_server", host::api_server::connection),
+    ("host.certificate", host::certificates::chain),
     ("host.setup", host::running::setup),
     ("host.firewall", host::running::firewall),
     ("members.split_brain", members::split_brain),

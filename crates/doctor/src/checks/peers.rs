@@ -15,9 +15,17 @@ const SAME_SCHEME: &str =
     "Use the same scheme in --listen-peer-urls and in the member list, and matching TLS versions and cipher suites.";
 const REISSUE: &str = "A peer certificate must be within its validity period, signed by a CA in every \
      --peer-trusted-ca-file, allowed for servers and clients, and valid for the member's peer URL and source \
-     address. It needs a name in any --peer-cert-allowed-cn or --peer-cert-allowed-hostname. Check the clocks too.";
+     address. Its file must include any intermediate certificates. It needs a name in any --peer-cert-allowed-cn or \
+     --peer-cert-allowed-hostname. Check the clocks too. etcd reads a changed CA file only when it restarts.";
 /// The error of etcd and Dolmen for a valid certificate that has none of the allowed names.
 pub const NAME_NOT_ALLOWED: &str = "client certificate authentication failed";
+/// The errors of either side if two have no TLS version or cipher suite in common. The last has other causes too.
+pub const TLS_MISMATCH: [&str; 4] = [
+    "no cipher suite supported",
+    "offered only unsupported versions",
+    "protocol version not supported",
+    "tls: handshake failure",
+];
 
 /// The signs that a listed member, or one that lists this one, belongs to another cluster.
 pub fn other_clusters(cluster: &Cluster) -> Vec<Verdict> {

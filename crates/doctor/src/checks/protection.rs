@@ -52,6 +52,27 @@ fn gauge(member: &Member, repository: &BackupRepository, metric: &str) -> Option
     (value > 0.0).then_some(value)
 }
 
+/// The verdict for a repository in which `latest` does not select the backups of the member's cluster.
+fn other_timeline(member: &Member, url: &str) -> Verdict {
+    const GUIDE: &str = "see the guide \"Choose a backup timeline\"";
+    if member.revision() == Ok(1) {
+        let summary =
+            format!("This cluster is empty, but {url} has backups with data: the members may have lost theirs.");
+        return Verdict::fail(summary).fix(format!(
+            "If that is your data, stop the members before clients write to them, and restore it: {GUIDE}. Otherwise \
+             give this cluster another --backup-repo."
+        ));
+    }
+    let summary = format!(
+        "{url} also has the backups of another cluster, or of this one before it lost or replaced its data. A restore of \
+         the latest backup would bring back that other data, or be refused."
+    );
+    Verdict::fail(summary).fix(format!(
+        "Compare them with `backup timeline list`. If this cluster lacks your data, restore the other timeline; \
+         otherwise choose this cluster's: {GUIDE}."
+    ))
+}
+
 /// The faults that another backup does not repair.
 fn needs_decision(cluster: &Cluster, member: &Member, repository: &BackupRepository) -> Option<Verdict> {
     let name = &member.name;
@@ -67,6 +88,10 @@ fn needs_decision(cluster: &Cluster, member: &Member, repository: &BackupReposit
         return Some(Verdict::fail(format!("The cluster lacks writes that are archived in {url}.")).fix(
             "Restore them, or confirm that nobody needs them and accept their loss with `backup timeline choose`.",
         ));
+    }
+    // A failed attempt would come first.
+    if repository.error.starts_with("backup timeline conflict") {
+        return Some(other_timeline(member, url));
     }
     // Followers repeat the leader's error.
     let mut views =
@@ -168,8 +193,16 @@ pub fn timeline(cluster: &Cluster) -> Option<Verdict> {
             return member_passes(member, "no conflict");
         };
         let url = conflict.label("repository");
-        Ok(Verdict::fail(format!("A restore of the latest backup in {url} would not use this cluster's timeline."))
-            .fix("Choose a timeline with `backup timeline choose`: see the guide \"Choose a backup timeline\"."))
+        let errors = member.backups.iter().flat_map(|status| &status.repositories).map(|repository| &repository.error);
+        // The metric is also set if the member cannot tell whether there is a conflict.
+        let verdict = match errors.clone().any(|error| error.contains("cannot read the backups of other clusters")) {
+            true => {
+                Verdict::fail(format!("Some backups in {url} cannot be read, so a restore of the latest may fail."))
+                    .fix("Fix the cause of the error.")
+            }
+            false => other_timeline(member, url),
+        };
+        Ok(verdict.evidence(errors))
     })
 }
 

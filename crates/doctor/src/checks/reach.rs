@@ -8,8 +8,9 @@ use dolmen_host::address::{host, same_address};
 use dolmen_types::conditions::{CertificateFault, Kind};
 
 use super::auto_tls::{self, Port};
-use super::host::{diagnosis, explains, log_hint};
+use super::host::{diagnosis, explains, lacks_authority, log_hint};
 use super::machine::directories;
+use super::peers::TLS_MISMATCH;
 use super::{DAY, age, duration, quote};
 use crate::observations::{Cluster, Contact, Member, Missing, Presence, is_tls};
 use crate::report::{Status, Verdict};
@@ -77,7 +78,7 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
             Stage::Answer,
             format!("{url} accepts connections but does not answer."),
             "etcd behaves like this until it has a leader: check that the other members run, and reach its peer \
-             URL (--listen-peer-urls, firewalls, certificates). If they do, this member's process is probably stuck. \
+             URL (--listen-peer-urls, firewalls, certificates). If they do, this member may be overloaded or stuck. \
              Run doctor on its machine, without flags.",
         ),
         _ if (reason == Reason::ClientCertificate || is_cut_off) && !has_certificate => {
@@ -86,8 +87,8 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
         _ if reason == Reason::ClientCertificate || is_cut_off => (
             Stage::Tls,
             format!("{url} rejects the client certificate."),
-            "Use a valid certificate for client authentication from the member's --trusted-ca-file; its log has \
-             the reason.",
+            "Give --cert and --key with a valid client certificate from a CA in the member's --trusted-ca-file. Its \
+             log has the reason.",
         ),
         // If a member advertises this URL, its port and scheme are probably right.
         _ if contact.closes_all || is_closed && cluster.listed.iter().any(|it| it.client_ur_ls.contains(url)) => (
@@ -97,6 +98,11 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
             ),
             "If its log confirms that, find the clients that leak connections, or raise the limit (ulimit \
              -n). Otherwise correct --advertise-client-urls.",
+        ),
+        (Step::Tls, _) if TLS_MISMATCH.iter().any(|pattern| detail.contains(pattern)) => (
+            Stage::Tls,
+            format!("{url} refuses the TLS handshake."),
+            "Its log has the reason. Check its --cipher-suites, --tls-min-version and --tls-max-version.",
         ),
         (Step::Tls, _) => (
             Stage::Tls,
@@ -279,16 +285,7 @@ pub fn login(cluster: &Cluster) -> Option<Verdict> {
         (Some(Err(why)), _) if lacks_leader => {
             Verdict::unknown("Cannot log in without a leader.").evidence([why.to_string()])
         }
-        (Some(Err(Missing::Timeout)), _) => {
-            let is_explained = cluster.members.iter().any(|member| {
-                [Kind::SyncStalled, Kind::WritesStalled].iter().any(|kind| member.reported(*kind).next().is_some())
-            });
-            let status = if is_explained { Status::Unknown } else { Status::Fail };
-            Verdict::new(status, "The login does not complete.").fix("A login needs a quorum: see the other findings.")
-        }
-        (Some(Err(why)), _) => {
-            Verdict::fail("The login is refused.").evidence([why.to_string()]).fix("Check --user and the password.")
-        }
+        (Some(Err(why)), _) => super::login::failure(cluster, why),
         (_, Some(Missing::NeedsLogin)) => {
             Verdict::fail("The cluster requires a login.").fix("Add --user with a user that has the role root.")
         }
@@ -339,6 +336,9 @@ fn advertised_url(cluster: &Cluster, member: &pb::Member, url: &str) -> Verdict 
     };
     match explain(cluster, contact) {
         Some((Stage::Dns | Stage::Tcp, verdict)) => out_of_reach(verdict.summary),
+        Some((_, verdict)) if lacks_authority(cluster, contact) => {
+            out_of_reach(verdict.summary).fix("Give --cacert with the CA that signed the members' certificates.")
+        }
         Some((_, mut verdict)) => {
             verdict.status = Status::Warn;
             verdict.evidence([format!("{name} advertises this URL")])

@@ -661,6 +661,44 @@ fn the_member_that_does_not_allow_a_name_is_named_before_those_that_it_rejects()
 }
 
 #[test]
+fn a_failed_login_is_blamed_only_on_what_the_member_says() {
+    let failed = |text: &str| Missing::Failed(text.to_owned());
+    for (why, words, blames_password) in [
+        (failed("etcdserver: authentication failed, invalid user ID or password"), "is refused", true),
+        (failed(dolmen_client::text::NOT_SUPPORTED_FOR_LEARNER), "is a learner", false),
+        (failed("etcdserver: too many requests"), "The login fails", false),
+        (Missing::Timeout, "does not complete", false),
+    ] {
+        let found = login::failure(&healthy(), &why).finding("reach.login");
+        assert!(found.summary.contains(words) && !found.fix.contains("quorum"), "{found:?}");
+        assert_eq!((found.fix.contains("--user"), found.evidence), (blames_password, vec![why.to_string()]));
+    }
+}
+
+#[test]
+fn a_learner_that_was_not_examined_is_not_to_be_promoted() {
+    let mut cluster = healthy();
+    cluster.listed[2].is_learner = true;
+    assert_eq!(members::learners(&cluster).unwrap().command, "ctl member promote 3");
+    cluster.members.truncate(2);
+    let verdict = members::learners(&cluster).unwrap();
+    assert_eq!((verdict.status, &*verdict.command), (Status::Unknown, ""));
+}
+
+#[test]
+fn an_empty_cluster_beside_earlier_backups_is_told_to_restore_and_not_to_back_up() {
+    let mut cluster = healthy();
+    metrics(&mut cluster, "b\"} 0", "b\"} 1");
+    repositories(&mut cluster, |one| one.error = "backup timeline conflict: details".into());
+    (0..3).for_each(|at| status(&mut cluster, at).header.as_mut().unwrap().revision = 1);
+    for check in [protection::timeline, protection::backups] {
+        let found = check(&cluster).unwrap().finding("protection");
+        assert!(found.summary.contains("is empty") && found.fix.contains("restore it"), "{found:?}");
+        assert_eq!(found.command, "");
+    }
+}
+
+#[test]
 fn the_reference_lists_every_check() {
     let page = include_str!("../../../../docs/reference/doctor.md");
     let listed: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CALL_TIMEOUT, TOTAL_TIMEOUT, all};
 use crate::host::LocalMember;
+use crate::host::backups::{self, Repository};
 use crate::host::data::ListedMember;
 use crate::host::firewall::Firewall;
 use crate::host::runs::Logs;
@@ -23,6 +24,8 @@ use crate::observations::{Connections, Contact, Missing, Observed, Peer, is_tls}
 const FILES_TIMEOUT: Duration = Duration::from_millis(4500);
 const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for listing a backup repository. It begins after `FILES_TIMEOUT` at the latest.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_PAGE_BYTES: usize = 4 << 20;
 const MAX_CONTACTS: usize = 16;
 
@@ -35,12 +38,16 @@ pub async fn examine(setup: Option<&Local>, config: &Config, quick: bool) -> (Op
         examined.unwrap_or_else(|| LocalMember { setup: setup.clone(), is_incomplete: true, ..LocalMember::default() });
     let peers = local.peers().into_iter().take(MAX_CONTACTS);
     let peers = peers.map(|listed| ask_peer(listed, peer_tls(setup), config.tls.clone())).collect();
-    let (peers, has_leader, probes, api_server) = tokio::join!(
+    let (peers, has_leader, probes, api_server, repositories) = tokio::join!(
         all(peers),
         has_leader(setup.urls("listen-metrics-urls").first().copied(), config.tls.as_ref()),
         try_probes(setup),
         try_api_server(setup),
+        look_for_backups(setup, local.data.lacks_log && local.process.is_none()),
     );
+    local.repositories = repositories;
+    let authority = config.tls.as_ref().and_then(|tls| tls.ca_file.as_deref());
+    local.is_pinned = authority.is_some_and(|file| file == setup.flag("cert-file"));
     // A Kubernetes node can have very many rules.
     if !quick || peers.iter().any(|peer| peer.members.is_err()) {
         let rules = timeout_at(end, detached(setup, |_| Firewall::read())).await;
@@ -54,12 +61,26 @@ pub async fn examine(setup: Option<&Local>, config: &Config, quick: bool) -> (Op
 }
 
 /// Runs `read` on a detached thread, because the disk may hang.
-fn detached<T: Send + 'static>(setup: &Local, read: fn(Local) -> T) -> oneshot::Receiver<T> {
+fn detached<T: Send + 'static>(setup: &Local, read: impl FnOnce(Local) -> T + Send + 'static) -> oneshot::Receiver<T> {
     let (sender, receiver) = oneshot::channel();
     let setup = setup.clone();
     // If the thread cannot be spawned, the sender is dropped, and the receiver gets an error.
     let _detached = std::thread::Builder::new().spawn(move || drop(sender.send(read(setup))));
     receiver
+}
+
+/// The repositories in the member's settings. They are only read if `is_needed`, because that can be slow.
+async fn look_for_backups(setup: &Local, is_needed: bool) -> Vec<Repository> {
+    let visits = backups::urls(setup).into_iter().map(|url| {
+        let wanted = url.clone();
+        let listing = is_needed.then(|| detached(setup, move |_| backups::newest(&wanted)));
+        async move {
+            let Some(listing) = listing else { return Repository { url, newest: Err(Missing::ReadOnly) } };
+            let newest = timeout(BACKUPS_TIMEOUT, listing).await.ok().and_then(Result::ok);
+            Repository { url, newest: newest.unwrap_or(Err(Missing::Timeout)) }
+        }
+    });
+    all(visits.collect()).await
 }
 
 /// The certificate that the member presents to its peers, and the CAs that it trusts.

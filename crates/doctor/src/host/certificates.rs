@@ -1,11 +1,12 @@
 //! The member's TLS files: whether they can be loaded, and whether the other side of a connection would accept them.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use dolmen_client::{Certificate, Tls};
 use dolmen_host::address::host;
-use dolmen_host::certificates::{certificates_in, server_fault};
+use dolmen_host::certificates::{certificates_in, missing_intermediate, server_fault};
 use dolmen_host::files::tail;
 use dolmen_host::setup::CREDENTIALS;
 use dolmen_host::{Local, host_root};
@@ -15,6 +16,7 @@ use dolmen_types::conditions::CertificateFault;
 use crate::observations::is_tls;
 
 /// The TLS files of the member's client port or peer port.
+#[derive(Default)]
 pub struct Credentials {
     /// The prefix of the port's TLS flags: empty, or `peer-`.
     pub prefix: &'static str,
@@ -26,6 +28,10 @@ pub struct Credentials {
     pub host: String,
     /// Why a client that trusts the member's own CAs rejects the certificate for `host`.
     pub fault: Option<CertificateFault>,
+    /// A file nearby that would complete the certificate's chain to those CAs.
+    pub missing_intermediate: Option<PathBuf>,
+    /// When the CA file was last written or replaced, in milliseconds since 1970.
+    pub authorities_changed: Option<i64>,
 }
 
 impl Credentials {
@@ -50,6 +56,11 @@ impl Credentials {
             unusable: unusable(&tls).map(|(flag, why)| (format!("{prefix}{flag}"), why)),
             certificate: own.and_then(|file| certificates_in(file).into_iter().next()),
             fault: own.and_then(|file| server_fault(file, tls.ca_file.as_deref().unwrap_or(file), &host)),
+            missing_intermediate: own
+                .zip(tls.ca_file.as_deref())
+                .and_then(|(file, authorities)| missing_intermediate(file, authorities, &host)),
+            // A copy may keep the original's modification time.
+            authorities_changed: tls.ca_file.as_ref().and_then(|file| Some(file.metadata().ok()?.ctime() * 1000)),
             host,
             tls,
         }

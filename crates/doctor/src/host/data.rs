@@ -39,6 +39,8 @@ pub struct ListedMember {
 pub struct Data {
     /// The directory is known to have no raft log.
     pub lacks_log: bool,
+    /// The directory is known to have one.
+    pub has_log: bool,
     /// The length of etcd's database file.
     pub database_bytes: Option<u64>,
     pub is_from_dolmen: bool,
@@ -81,8 +83,11 @@ impl Data {
             is_later_restore: is_later_restore(&other, dir),
             dir: other.display().to_string(),
         };
+        let has_log = !log_files(&wal).is_empty();
+        let is_listed = std::fs::read_dir(&wal).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
         let mut data = Data {
-            lacks_log: wal.try_exists().is_ok() && last_write(&wal).is_none(),
+            lacks_log: !has_log && is_listed,
+            has_log,
             database_bytes: database.metadata().ok().map(|file| file.len()),
             is_from_dolmen: dir.join("member/store").exists(),
             holder: holder(dir),
@@ -101,6 +106,11 @@ impl Data {
             }
         }
         data
+    }
+
+    /// Whether the directory is known to have neither a log nor a database.
+    pub fn is_empty(&self) -> bool {
+        self.lacks_log && !self.is_from_dolmen && self.database_bytes.is_none_or(|bytes| bytes == 0)
     }
 
     fn read(&mut self, database: &Path, checks: bool) -> Result<(), Error> {

@@ -214,6 +214,14 @@ impl Run {
         records.iter().find(|record| record.level == Level::Fatal).or(final_error)
     }
 
+    /// If the run ended with an error of Go's runtime, which does not say where it occurred: the innermost function of
+    /// etcd or bbolt in the stack trace.
+    pub fn crashed_in(&self) -> Option<&str> {
+        let trace = self.records.iter().skip_while(|record| !record.text.starts_with("panic: runtime error"));
+        let mut stack = trace.take_while(|record| !record.text.starts_with("created by "));
+        Some(&stack.find(|record| record.text.starts_with("go.etcd.io/"))?.text)
+    }
+
     pub fn last_line(&self) -> Option<String> {
         self.records.last().map(Record::shown)
     }

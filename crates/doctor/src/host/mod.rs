@@ -1,6 +1,7 @@
 //! Collects local evidence about the member on this machine, whether or not it responds: its process, last runs, ports,
-//! files and data. This module does not evaluate, connect or write.
+//! files, data and backups. This module does not evaluate, write, or connect to a member.
 
+pub mod backups;
 pub mod certificates;
 pub mod data;
 pub mod files;
@@ -24,6 +25,7 @@ use dolmen_host::processes::{Process, member_arguments};
 use dolmen_host::sockets::{self, Port};
 use dolmen_host::{Local, Supervisor, UnitState, host_root};
 
+use self::backups::Repository;
 use self::certificates::Credentials;
 use self::data::{Data, ListedMember};
 use self::files::{InaccessibleFile, User, Volume};
@@ -56,7 +58,11 @@ pub struct LocalMember {
     pub inaccessible_files: Vec<InaccessibleFile>,
     pub volumes: Vec<Volume>,
     pub data: Data,
+    /// The repositories in its settings.
+    pub repositories: Vec<Repository>,
     pub credentials: Vec<Credentials>,
+    /// Doctor trusts the member's own certificate, because it has no CA file for it.
+    pub is_pinned: bool,
     /// The certificates of the member and of the API server, with their paths.
     pub certificates: Vec<(String, Certificate)>,
     /// The member's files were not read in time.

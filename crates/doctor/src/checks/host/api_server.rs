@@ -25,6 +25,9 @@ fn explain(host: &Host, server: &ApiServer, contact: &Contact) -> Option<Verdict
     let (failure, file, url) = (contact.probe.failure.as_ref()?, &server.source, &contact.url);
     let (working, authorities) = (&host.contact?.url, host.setup.flag("trusted-ca-file"));
     let use_working = format!("Correct --etcd-servers in {file}: the member on this machine answers at {working}.");
+    let mut credentials = host.local.credentials.iter().filter(|own| own.prefix.is_empty());
+    let has_other_issuer =
+        authorities.is_empty() || credentials.any(|own| own.fault == Some(CertificateFault::Authority));
     let mut command = None;
     let (problem, fix) = match (failure.step, failure.error.reason, contact.cause, &server.tls.cert_file) {
         (Step::Resolve | Step::Connect, ..) | (_, ConnectionReason::Timeout, ..) => {
@@ -36,6 +39,14 @@ fn explain(host: &Host, server: &ApiServer, contact: &Contact) -> Option<Verdict
                 "Correct --etcd-cafile, --etcd-certfile and --etcd-keyfile in {file}, or put the files back. \
                  `kubeadm init phase certs apiserver-etcd-client` creates the certificate and key if they are \
                  missing."
+            ),
+        ),
+        (_, _, Some(Cause::Certificate(CertificateFault::Authority)), _) if has_other_issuer => (
+            "its --etcd-cafile does not verify etcd's certificate".to_owned(),
+            format!(
+                "Set --etcd-cafile in {file} to the CA that signed {}, and append any intermediate certificates to \
+                 the latter.",
+                host.setup.flag("cert-file")
             ),
         ),
         (_, _, Some(Cause::Certificate(CertificateFault::Authority)), _) => (

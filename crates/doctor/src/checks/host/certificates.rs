@@ -3,15 +3,19 @@
 use std::path::Path;
 
 use dolmen_cli::shell;
-use dolmen_client::{Cause, Certificate};
+use dolmen_client::{Cause, Certificate, ConnectionReason};
 use dolmen_host::address;
 use dolmen_types::conditions::CertificateFault;
 
 use super::member::{Host, State};
-use crate::checks::duration;
 use crate::checks::reach::RENEW_AUTHORITY;
+use crate::checks::{age, duration};
 use crate::host::certificates::Credentials;
+use crate::observations::Cluster;
 use crate::report::Verdict;
+
+/// How far the start of a process, as doctor computes it, may be from the real one.
+const START_ERROR_SECONDS: f64 = 2.0;
 
 /// The kubeadm command that renews or regenerates one of its certificates. Renewal keeps the subject alternative names.
 pub fn kubeadm_command(file: &Path, renews: bool) -> Option<String> {
@@ -70,10 +74,55 @@ pub fn invalid(host: &Host) -> Option<Verdict> {
             Cause::Certificate(CertificateFault::Name) => {
                 describe(host, own, Some(CertificateFault::Name), address::host(&contact.url))
             }
+            // The member's CA file is for the certificates of clients, so it need not have signed the member's.
+            Cause::Certificate(CertificateFault::Authority) if own.missing_intermediate.is_none() => None,
             Cause::Certificate(fault) if own.fault == Some(fault) => describe(host, own, own.fault, &own.host),
             _ => None,
         },
         _ => None,
+    })
+}
+
+/// Detects that etcd rejects certificates while it uses an earlier version of a CA file. Dolmen reloads those files.
+pub fn not_reloaded(host: &Host) -> Option<Verdict> {
+    let data = &host.local.data;
+    let running = host.local.process.as_ref().filter(|_| data.database_bytes.is_some() && !data.is_from_dolmen)?;
+    let is_newer = |changed| age(host.cluster.now, changed) + START_ERROR_SECONDS < running.process.age_seconds;
+    let logged = host.run.warning(&["signed by unknown authority"]);
+    let failure = host.contact.and_then(|contact| contact.failure());
+    let rejects_doctor = failure.is_some_and(|(_, reason)| reason == ConnectionReason::ClientCertificate)
+        && host.cluster.own_certificates.iter().any(|(_, certificate)| !certificate.is_authority);
+    let own = host.local.credentials.iter().rfind(|own| {
+        own.authorities_changed.is_some_and(is_newer) && (logged.is_some() || own.prefix.is_empty() && rejects_doctor)
+    })?;
+    let file = own.tls.ca_file.as_ref()?.display();
+    let step = format!(
+        "Check that {file} has every CA that is still in use. Restart only one member at a time, and only while the \
+         others have a quorum or there are none"
+    );
+    let verdict = host
+        .fail(format!("rejects certificates, and has not loaded the current {file}: etcd reads it only at its start"));
+    let step = match host.setup.pod() {
+        Some(_) => format!("{step}. To restart this one, move {} out of its folder and back.", host.file()),
+        None => host.then_start(step),
+    };
+    Some(verdict.evidence(logged.map(|line| format!("its log has: {line}"))).fix(step))
+}
+
+/// The check `host.certificate`. Doctor may have verified the member in a way that its clients cannot.
+pub fn chain(cluster: &Cluster) -> Option<Verdict> {
+    let host = Host::of(cluster).filter(|host| matches!(host.state, State::Working | State::Disconnected))?;
+    let own = host.local.credentials.iter().find(|own| own.prefix.is_empty())?;
+    if own.missing_intermediate.is_some() {
+        return describe(&host, own, own.fault, &own.host).map(Verdict::into_warning);
+    }
+    let file = own.tls.cert_file.as_ref()?.display();
+    (host.local.is_pinned && !own.certificate.as_ref()?.is_authority).then(|| {
+        Verdict::unknown(format!("Cannot tell whether clients accept {file}: doctor has found no CA that signed it."))
+            .fix(format!(
+                "Give --cacert with the CA file that clients use. If they reject the certificate, {file} may lack an \
+                 intermediate certificate, or come from the wrong CA."
+            ))
     })
 }
 
@@ -116,13 +165,21 @@ pub fn describe(host: &Host, own: &Credentials, fault: Option<CertificateFault>,
                     .fix(host.then_start(step)),
             );
         }
-        (Some(CertificateFault::Authority), _) => (
-            format!("is not signed by a certificate authority in {}", authorities?),
-            format!(
-                "Reissue the certificate with the cluster's CA, or correct {} if that file is the wrong one",
-                host.setting(&format!("{}trusted-ca-file", own.prefix))
+        (Some(CertificateFault::Authority), _) => match &own.missing_intermediate {
+            Some(intermediate) => (
+                format!("lacks the intermediate certificate that links it to the CA in {}", authorities?),
+                format!("Append {} to {}", intermediate.display(), file.display()),
             ),
-        ),
+            None => (
+                format!("is not signed by a certificate authority in {}", authorities?),
+                format!(
+                    "If an intermediate CA has signed it, append that CA's certificate to {}. Otherwise reissue the \
+                     certificate with the cluster's CA, or correct {} if that file is the wrong one",
+                    file.display(),
+                    host.setting(&format!("{}trusted-ca-file", own.prefix))
+                ),
+            ),
+        },
         (Some(CertificateFault::Usage), _) => ("lacks the key usage serverAuth".to_owned(), both_usages),
         _ if lacks_usage => ("lacks the key usage clientAuth".to_owned(), both_usages),
         _ => return None,
@@ -133,9 +190,10 @@ pub fn describe(host: &Host, own: &Credentials, fault: Option<CertificateFault>,
         }
         None => host.then_start(step),
     };
+    let command = kubeadm_command(file, dates.is_some()).filter(|_| own.missing_intermediate.is_none());
     Some(
         host.fail(format!("has a {kind} certificate, {}, that {problem}", file.display()))
             .fix(step)
-            .command(kubeadm_command(file, dates.is_some()).unwrap_or_default()),
+            .command(command.unwrap_or_default()),
     )
 }

@@ -7,7 +7,7 @@ use super::member::Host;
 use crate::report::Verdict;
 
 /// Fragments of the errors that etcd, and Dolmen up to 0.4.0, log for each part of a data directory.
-const DATABASE_ERRORS: [&str; 11] = [
+const DATABASE_ERRORS: [&str; 12] = [
     "freepages",
     "freelist",
     "invalid database",
@@ -19,8 +19,9 @@ const DATABASE_ERRORS: [&str; 11] = [
     "unexpected fault address",
     "failed to open database",
     "cannot open database",
+    "mvccpb.KeyValue",
 ];
-const WAL_ERRORS: [&str; 13] = [
+const WAL_ERRORS: [&str; 12] = [
     "wal: ",
     "walpb: ",
     "read WAL",
@@ -33,7 +34,6 @@ const WAL_ERRORS: [&str; 13] = [
     "the log is damaged",
     "wal are missing",
     "snap: ",
-    "slice bounds out of range",
 ];
 const DOWNGRADE_ERRORS: [&str; 4] =
     ["cannot be downgraded", "invalid downgrade", ".0\" is not supported", "storage version"];
@@ -111,7 +111,9 @@ pub fn damaged(host: &Host) -> Option<Verdict> {
     let (data, dir) = (&host.local.data, host.data_dir());
     // Salvage cannot tell that a whole database has other data than the cluster.
     let mut can_salvage = host.serving_peer().is_none();
-    let problem = if data.damage.is_some() && !host.error.is_empty() || host.exited_with(&DATABASE_ERRORS) {
+    let crashed_in = |package: &str| host.run.crashed_in().is_some_and(|function| function.contains(package));
+    let is_of_database = host.exited_with(&DATABASE_ERRORS) || crashed_in("/bbolt");
+    let problem = if data.damage.is_some() && !host.error.is_empty() || is_of_database {
         format!("its database {dir}/member/snap/db is corrupt")
     } else if host.exited_with(&[
         "database snapshot file",
@@ -122,9 +124,9 @@ pub fn damaged(host: &Host) -> Option<Verdict> {
     } else if host.exited_with(&["data inconsistency"]) {
         can_salvage = false;
         "its data differs from that of the other members".to_owned()
-    } else if host.failed_for(Reason::WalDamaged, &WAL_ERRORS) && !host.exited_with(&["locked"]) {
-        let wal = host.setup.flags.get("wal-dir").cloned().unwrap_or_else(|| format!("{dir}/member/wal"));
-        format!("its write-ahead log in {wal} is corrupt, or a file that it needs is missing")
+    } else if host.failed_for(Reason::WalDamaged, &WAL_ERRORS) && !host.exited_with(&["locked"]) || crashed_in("/wal.")
+    {
+        format!("its write-ahead log in {} is corrupt, or a file that it needs is missing", host.wal_dir())
     } else if host.run.ended_with(&["status=65/", "exit code 65"]) {
         format!("its data in {dir} is damaged")
     } else {

@@ -22,7 +22,7 @@ pub fn refused(host: &Host) -> Option<Verdict> {
     if !host.failed_for(start_failure::Reason::WrongWal, &[]) {
         return None;
     }
-    let wal = host.setup.flags.get("wal-dir").cloned().unwrap_or_else(|| format!("{}/member/wal", host.data_dir()));
+    let wal = host.wal_dir();
     let verdict = host.fail(format!("cannot start, because the write-ahead log in {wal} is older, or not its own"));
     let first = format!("Check that the right disk is mounted or linked at {wal}, and start the member.");
     Some(host.or_replace_data(verdict, &first))

@@ -200,6 +200,10 @@ impl<'c> Host<'c> {
             lines.push(format!("the kubelet may run {copy} instead: move it out of that folder"));
         }
         lines.extend(self.setup.mistakes.iter().take(3).map(|mistake| mistake.problem.clone()));
+        lines.extend(self.setup.doubts.iter().take(3).filter(|it| !lines.contains(it)).cloned().collect::<Vec<_>>());
+        if self.state == State::Down && !local.data.has_log && !local.data.lacks_log {
+            lines.push("its data directory could not be examined: if that is empty, so is the next start".to_owned());
+        }
         lines.extend(local.is_incomplete.then(|| "its process and files could not be examined in time".to_owned()));
         lines.extend(local.logs.error.clone());
         lines.extend(self.peers.iter().map(describe));

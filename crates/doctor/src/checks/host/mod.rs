@@ -4,13 +4,14 @@
 //! writes the fix to suit how the member is installed. `running` and `next_start` have the checks for a working member.
 
 pub mod api_server;
-mod certificates;
+pub mod certificates;
 mod data;
 mod files;
 pub mod log_disk;
 mod member;
 mod membership;
 mod next_start;
+mod no_data;
 mod peers;
 mod ports;
 pub mod running;
@@ -20,10 +21,12 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
+use dolmen_client::Cause as Rejection;
 use dolmen_host::Local;
+use dolmen_types::conditions::CertificateFault;
 
 use self::member::{Host, State};
-use crate::observations::Cluster;
+use crate::observations::{Cluster, Contact};
 use crate::report::Verdict;
 
 type Cause = fn(&Host) -> Option<Verdict>;
@@ -34,9 +37,9 @@ const DISCONNECTED: &[State] = &[State::Down, State::Silent, State::Disconnected
 const FAILING: &[State] = &[State::Down, State::Silent, State::Refusing, State::Disconnected];
 const ANY: &[State] = &[State::Down, State::Silent, State::Refusing, State::Disconnected, State::Working];
 
-/// The causes, each with the states that it can explain, in the order in which they occur during startup. The first
-/// match is reported.
-const CAUSES: &[(&[State], Cause)] = &[
+/// The causes that any start would meet, each with the states that it can explain, in the order in which they occur
+/// during startup. The first match is reported.
+const OBSTACLES: &[(&[State], Cause)] = &[
     (UNANSWERED, log_disk::covered),
     (UNANSWERED, files::unmounted),
     (DOWN, supervisor::unit),
@@ -64,10 +67,16 @@ const CAUSES: &[(&[State], Cause)] = &[
     (DOWN, data::damaged),
     (DOWN, membership::joining),
     (FAILING, certificates::invalid),
+];
+
+/// The other causes. They are less urgent than missing data, because the fix of some is only to start the member.
+const CAUSES: &[(&[State], Cause)] = &[
+    (FAILING, certificates::not_reloaded),
     (DOWN, supervisor::stopped),
     (DISCONNECTED, peers::lacks_tls),
     (FAILING, ports::peer_url),
     (DISCONNECTED, peers::disallowed),
+    (DISCONNECTED, peers::handshake),
     (DISCONNECTED, peers::rejected),
     (DISCONNECTED, peers::filtered),
     (DISCONNECTED, peers::unreachable),
@@ -81,8 +90,18 @@ const CAUSES: &[(&[State], Cause)] = &[
 /// The check `reach.local`.
 pub fn diagnosis(cluster: &Cluster) -> Option<Verdict> {
     let host = Host::of(cluster)?;
-    let mut possible = CAUSES.iter().filter(|(states, _)| states.contains(&host.state));
-    Some(possible.find_map(|(_, cause)| cause(&host))?.evidence(host.evidence()))
+    let first = |causes: &[(&[State], Cause)]| {
+        causes.iter().filter(|(states, _)| states.contains(&host.state)).find_map(|(_, cause)| cause(&host))
+    };
+    let cautious = |causes| first(causes).map(|verdict| no_data::with_caution(&host, verdict));
+    let found = cautious(OBSTACLES).or_else(|| no_data::diagnosis(&host)).or_else(|| cautious(CAUSES))?;
+    Some(found.evidence(host.evidence()))
+}
+
+/// Whether a server's certificate was rejected only because doctor has found no CA file for the members.
+pub fn lacks_authority(cluster: &Cluster, contact: &Contact) -> bool {
+    contact.cause == Some(Rejection::Certificate(CertificateFault::Authority))
+        && cluster.local.as_ref().is_some_and(|local| local.is_pinned)
 }
 
 /// Whether `reach.local` says why this endpoint fails.
@@ -128,9 +147,9 @@ fn unexplained(host: &Host) -> Option<Verdict> {
             ))
         }
         _ if is_etcd_waiting && host.local.process.is_some() && host.serving_peer().is_some() => {
-            host.fail("runs, but has not joined the other members, although it reaches them").fix(format!(
-                "If it has only just started, wait. Otherwise open {} for them in the firewalls, and run doctor on \
-                 their machines.",
+            host.fail("runs, but has not joined the other members, although doctor reaches them").fix(format!(
+                "If it has only just started, wait. Otherwise read its log, and run doctor on their machines to see \
+                 whether they can connect to {}.",
                 host.peer_url()
             ))
         }

@@ -9,7 +9,7 @@ use dolmen_types::conditions::CertificateFault;
 
 use super::member::{Host, State};
 use super::supervisor::TIMED_OUT;
-use crate::checks::peers::NAME_NOT_ALLOWED;
+use crate::checks::peers::{NAME_NOT_ALLOWED, TLS_MISMATCH};
 use crate::checks::reach::certificate_problem;
 use crate::observations::{Peer, is_tls};
 use crate::report::Verdict;
@@ -81,6 +81,20 @@ pub fn disallowed(host: &Host) -> Option<Verdict> {
     )
 }
 
+const COMPARE_TLS_SETTINGS: &str = "Read the logs of both sides, and compare --cipher-suites, --tls-min-version and \
+     --tls-max-version on all members: each two need a version and a cipher suite in common";
+
+/// Detects handshakes with running peers that fail before any certificate is checked.
+pub fn handshake(host: &Host) -> Option<Verdict> {
+    let answers = |peer: &Peer| is_tls(&peer.url) && (peer.members.is_ok() || peer.rejects());
+    if !waits(host) || !host.peers.iter().any(answers) {
+        return None;
+    }
+    let logged = host.run.warning(&TLS_MISMATCH).filter(|line| !line.contains("client endpoint"))?;
+    let verdict = host.fail(format!("cannot complete TLS handshakes with its peers: {logged}"));
+    Some(verdict.fix(host.then_start(COMPARE_TLS_SETTINGS)))
+}
+
 /// The certificate with which the member connects to its peers, if it also serves them with that.
 fn peer_certificate<'c>(host: &Host<'c>) -> Option<&'c Certificate> {
     let own = host.local.credentials.iter().find(|own| own.prefix == "peer-")?;
@@ -120,7 +134,12 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
     }
     let peer = host.peers.iter().find(|peer| peer.has_other_scheme || peer.rejects())?;
     let (name, url) = (peer.name(), &peer.url);
-    let (problem, step) = match peer.failed.as_ref()?.cause {
+    let contact = peer.failed.as_ref()?;
+    // Only a server that has asked for the certificate can have rejected it.
+    let before_certificate = contact.probe.failure.as_ref().filter(|failure| {
+        failure.error.reason != ConnectionReason::ClientCertificate && !contact.probe.asks_for_certificate
+    });
+    let (problem, step) = match contact.cause {
         _ if peer.has_other_scheme => (
             format!("expects {name} at {url}, but that port serves {}", if is_tls(url) { "plain HTTP" } else { "TLS" }),
             format!(
@@ -132,14 +151,19 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
         Some(Cause::Certificate(CertificateFault::Authority)) => (
             format!("does not trust the authority that signed the peer certificate of {name}"),
             format!(
-                "All members must trust the same CA. Copy the CA certificate of the working members to the file \
-                 set by {}, and issue this member's certificates with that CA",
+                "If an intermediate CA has signed that certificate, append the CA's certificate to its file on the \
+                 machine of {name}. Otherwise copy the CA certificate of the working members to the file set by {}, \
+                 and issue this member's certificates with that CA",
                 host.setting("peer-trusted-ca-file")
             ),
         ),
         Some(Cause::Certificate(fault)) => (
             format!("rejects the peer certificate of {name}, which {}", certificate_problem(fault).0),
             format!("Check this machine's clock, and issue a certificate for {url} on the machine of {name}"),
+        ),
+        _ if before_certificate.is_some() => (
+            format!("cannot complete a TLS handshake with {name}: {}", before_certificate?.error.text),
+            COMPARE_TLS_SETTINGS.to_owned(),
         ),
         _ => match uncovered_source(host, peer) {
             Some(source) => (
@@ -222,31 +246,33 @@ pub fn unreachable(host: &Host) -> Option<Verdict> {
                 .fix("Repair their records in DNS or /etc/hosts, and check /etc/resolv.conf."),
         );
     }
-    let open = format!(
-        "Open {urls} and {} in the firewalls of all members (`nft list ruleset`, `iptables -S`)",
-        host.peer_url()
-    );
+    let advice = if failures.iter().any(|(step, _)| *step == Step::Connect) {
+        format!(
+            "Check that they listen at {urls}, and that the firewalls of all members allow those URLs and {} \
+             (`nft list ruleset`, `iptables -S`)",
+            host.peer_url()
+        )
+    } else {
+        "Run doctor on their machines, and read their logs".to_owned()
+    };
     if missing.iter().any(|peer| peer.has_leader.is_some()) {
         return Some(
-            host.fail(format!(
-                "cannot reach the peer ports of {names}, although they are running: the cause is a firewall or a \
-                 wrong peer URL"
-            ))
-            .fix(format!("{open}, and check that they listen there. Keep its data.")),
+            host.fail(format!("gets no answer from the peer ports of {names}, although they are running"))
+                .fix(format!("{advice}. Keep its data.")),
         );
     }
     // If the member reports its conditions, the `members.*` checks give a better diagnosis.
     if host.reports_conditions() {
         return None;
     }
-    let are_stopped = failures.iter().all(|(_, reason)| *reason == ConnectionReason::Refused);
+    let are_stopped = !failures.is_empty() && failures.iter().all(|(_, reason)| *reason == ConnectionReason::Refused);
     let (why, step) = if are_stopped {
         (
             format!("nothing listens at the peer URLs of {names}"),
             format!("Start {names}; if they fail to start, run doctor on their machines"),
         )
     } else {
-        (format!("{names} cannot be reached"), format!("Check that their machines are running. {open}"))
+        (format!("{names} cannot be reached"), format!("Check that their machines are running. {advice}"))
     };
     if host.exited_with(&["cannot fetch cluster info"]) {
         let state = host.setting("initial-cluster-state");

@@ -5,7 +5,7 @@ use dolmen_host::setup::socket_address;
 use dolmen_host::sockets::overlap;
 
 use super::member::{Host, State};
-use super::{files, next_start, ports, supervisor};
+use super::{certificates, files, next_start, ports, supervisor};
 use crate::checks::{RECENT_SECONDS, age, count};
 use crate::host::log::Run;
 use crate::observations::{Cluster, Missing, is_local, is_tls};
@@ -187,6 +187,7 @@ pub fn setup(cluster: &Cluster) -> Option<Verdict> {
     }
     if host.state == State::Working {
         verdicts.extend(ports::outdated(&host).map(Verdict::into_warning));
+        verdicts.extend(certificates::not_reloaded(&host).map(Verdict::into_warning));
         verdicts.extend(next_start::obstacles(&host));
     }
     Verdict::worst(verdicts, "")

@@ -46,6 +46,10 @@ impl Host<'_> {
         self.setup.flags.get("data-dir").map_or("DATA_DIR", String::as_str)
     }
 
+    pub fn wal_dir(&self) -> String {
+        self.setup.flags.get("wal-dir").cloned().unwrap_or_else(|| format!("{}/member/wal", self.data_dir()))
+    }
+
     /// The setting that chooses the member's data directory on the host.
     pub fn data_setting(&self) -> String {
         match self.setup.pod() {
@@ -94,9 +98,9 @@ impl Host<'_> {
         }
     }
 
-    /// Appends a restart command to `command` if the member is a systemd unit.
+    /// Appends a restart command to `command` if the member is a systemd unit, and would not start empty.
     pub fn and_restart(&self, command: impl Display) -> String {
-        match self.setup.unit() {
+        match self.setup.unit().filter(|_| !self.would_start_empty()) {
             Some(_) => format!("{command} && {}", self.restart_command()),
             None => command.to_string(),
         }
@@ -215,9 +219,10 @@ impl Host<'_> {
         // etcd 3.4 refuses even an empty directory.
         let aside = if tool == "etcdctl" { format!("move {dir} aside") } else { self.move_data_aside() };
         let steps = format!("{aside}, run `{tool} snapshot restore SNAPSHOT {}`{afterwards}", shell::join(&flags));
+        let backup = self.restore_plan().map(|plan| format!("a backup (see `{plan}`) or ")).unwrap_or_default();
         format!(
             "Doctor found no other members. If the cluster has some, use one of them to replace this member. \
-             Otherwise restore a snapshot. {}",
+             Otherwise restore {backup}a snapshot. {}",
             self.while_stopped(steps)
         )
     }

@@ -18,7 +18,10 @@ pub fn unit(host: &Host) -> Option<Verdict> {
     let find_message = |pattern: &str| host.run.ending.iter().find(|line| line.contains(pattern));
     let (problem, step) = match (state.get("LoadState"), status) {
         ("masked", _) => {
-            let command = format!("{} && {}", host.systemctl("unmask"), host.systemctl("enable --now"));
+            let mut command = host.systemctl("unmask");
+            if !host.would_start_empty() {
+                command += &format!(" && {}", host.systemctl("enable --now"));
+            }
             let verdict = host.fail(format!("cannot start, because {name}.service is masked"));
             return Some(verdict.fix("Unless another service has replaced it, unmask and start it.").command(command));
         }

@@ -7,6 +7,8 @@ use dolmen_host::sockets::Port;
 use dolmen_host::{Local, Supervisor, Unit};
 
 use super::*;
+use crate::host::backups::{Backup, Repository};
+use crate::host::certificates::Credentials;
 use crate::host::data::ListedMember;
 use crate::host::files::{InaccessibleFile, User};
 use crate::host::log::Run;
@@ -269,4 +271,133 @@ fn a_member_without_peer_tls_is_told_the_scheme_of_its_peers() {
     let mut among_stopped = cluster(SILENT, &[], Some(60.0));
     among_stopped.connections.peers.iter_mut().for_each(|peer| peer.url = "https://peer:2380".into());
     assert_says(&among_stopped, "has no quorum");
+}
+
+fn finding(cluster: &Cluster) -> crate::Finding {
+    diagnosis(cluster).expect("a diagnosis").finding("reach.local")
+}
+
+/// A single member whose enabled unit is stopped, and whose data directory is gone.
+fn wiped(logs: &[&str]) -> Cluster {
+    let mut cluster = cluster(REFUSED, logs, None);
+    cluster.connections.peers.clear();
+    let local = cluster.local.as_mut().unwrap();
+    local.unit.0.extend([("ActiveState", "inactive"), ("UnitFileState", "enabled")].map(|(a, b)| (a.into(), b.into())));
+    local.data.lacks_log = true;
+    cluster
+}
+
+fn add_repository(cluster: &mut Cluster, url: &str, newest: Result<Option<Backup>, Missing>) {
+    let local = cluster.local.as_mut().unwrap();
+    local.setup.flags.entry("backup-repo".into()).or_insert_with(|| url.into());
+    local.repositories.push(Repository { url: url.into(), newest });
+}
+
+#[test]
+fn a_member_without_data_is_pointed_to_its_backups_and_no_command_starts_it() {
+    let mut cluster = wiped(&[]);
+    assert_says(&cluster, "would create an empty cluster");
+    add_repository(&mut cluster, "/unused", Ok(None));
+    assert_eq!(finding(&cluster).command, "");
+    add_repository(&mut cluster, "s3://b?token=hush", Err(Missing::Timeout));
+    assert_says(&cluster, "could not be read: no answer in time");
+    assert!(!format!("{:?}", finding(&cluster)).contains("hush"));
+    add_repository(&mut cluster, "/copies", Ok(Some(Backup { revision: 7, time: 0 })));
+    assert!(finding(&cluster).summary.ends_with("There are backups in /copies."));
+    assert_eq!(finding(&cluster).command, "dolmen restore latest --local --plan --repo=/copies");
+}
+
+#[test]
+fn a_start_is_suggested_if_the_member_has_its_data_or_gets_it() {
+    let starts = |change: fn(&mut Cluster)| {
+        let mut cluster = wiped(&[]);
+        change(&mut cluster);
+        finding(&cluster).command.starts_with("systemctl start")
+    };
+    fn others() -> Vec<Peer> {
+        cluster(REFUSED, &[], None).connections.peers
+    }
+    assert!(starts(|cluster| cluster.local.as_mut().unwrap().data.lacks_log = false));
+    assert!(starts(|cluster| set_flag(cluster, "restore-from", "/copies")));
+    assert!(starts(|cluster| {
+        cluster.connections.peers = others();
+        cluster.connections.peers[0].has_leader = Some(true);
+    }));
+    assert!(!starts(|cluster| cluster.connections.peers = others()));
+    assert!(!starts(|cluster| cluster.local.as_mut().unwrap().data.database_bytes = Some(1 << 20)));
+}
+
+#[test]
+fn the_fix_of_another_fault_says_that_the_start_would_be_empty() {
+    let mistyped = wiped(&["flag provided but not defined: -max-txn-op"]);
+    let mut masked = wiped(&[]);
+    masked.local.as_mut().unwrap().unit.0.insert("LoadState".into(), "masked".into());
+    for (cluster, cause) in [(mistyped, "no flag"), (masked, "masked"), (wiped(&["panic: odd"]), "has exited")] {
+        let found = finding(&cluster);
+        assert!(found.summary.contains(cause) && found.fix.contains("would start empty"), "{found:?}");
+        assert!(!found.command.contains("--now"), "{found:?}");
+    }
+}
+
+#[test]
+fn an_error_of_gos_runtime_is_placed_by_its_stack_trace() {
+    for (function, words) in [
+        ("go.etcd.io/bbolt.(*Cursor).keyValue(0x1)", "snap/db is corrupt"),
+        ("go.etcd.io/bbolt/internal/common.(*leafPageElement).Key(...)", "snap/db is corrupt"),
+        ("go.etcd.io/etcd/server/v3/storage/wal.(*WAL).ReadAll(0x1)", "write-ahead log"),
+        ("go.etcd.io/etcd/server/v3/lease.NewLessor(0x1)", "has exited: panic: runtime error: slice bounds"),
+        ("", "has exited: panic: runtime error: slice bounds"),
+    ] {
+        let log = format!("panic: runtime error: slice bounds out of range [:9]\n\ngoroutine 1 [running]:\n{function}");
+        assert_says(&cluster(REFUSED, &[&log], None), words);
+    }
+}
+
+#[test]
+fn a_failed_handshake_is_blamed_on_no_firewall_and_no_certificate() {
+    const MISMATCH: &str = "tls: no cipher suite supported by both client and server";
+    let waiting = |log: &str| {
+        let mut cluster = cluster(SILENT, &[log], Some(60.0));
+        set_flag(&mut cluster, "peer-cert-file", "peer.crt");
+        for peer in &mut cluster.connections.peers {
+            (peer.url, peer.has_leader) = ("https://peer:2380".into(), Some(true));
+            (peer.members, peer.failed) =
+                (Ok(vec![ListedMember { name: "default".into(), ..peer.listed.clone() }]), None);
+        }
+        cluster
+    };
+    let logged = waiting(&format!(r#"{{"level":"warn","msg":"rejected connection","error":"{MISMATCH}"}}"#));
+    let failing = |failure| {
+        let mut cluster = waiting("");
+        for peer in &mut cluster.connections.peers {
+            (peer.members, peer.failed) = (Err(Missing::Failed("an error".into())), Some(contact(Some(failure))));
+        }
+        cluster
+    };
+    for (cluster, words) in [
+        (logged, MISMATCH),
+        (waiting(""), "has not joined"),
+        (failing((Step::Tls, ConnectionReason::Protocol)), "cannot complete a TLS handshake"),
+        (failing((Step::Tls, ConnectionReason::Timeout)), "gets no answer"),
+    ] {
+        let said = format!("{:?}", finding(&cluster));
+        assert!(said.contains(words) && !said.contains("firewall") && !said.contains("certificate"), "{said}");
+    }
+}
+
+#[test]
+fn a_changed_ca_file_is_the_cause_only_if_etcd_is_older_and_rejects_certificates() {
+    let log = r#"{"level":"warn","msg":"rejected connection","error":"x509: certificate signed by unknown authority"}"#;
+    for (log, changed_ago, is_from_dolmen, expected) in
+        [(log, 30, false, true), (log, 90, false, false), (log, 30, true, false), ("", 30, false, false)]
+    {
+        let mut cluster = cluster(SILENT, &[log], Some(60.0));
+        let local = cluster.local.as_mut().unwrap();
+        (local.data.database_bytes, local.data.is_from_dolmen) = (Some(1), is_from_dolmen);
+        let mut own =
+            Credentials { prefix: "peer-", authorities_changed: Some(-1000 * changed_ago), ..Credentials::default() };
+        own.tls.ca_file = Some("/pki/ca.crt".into());
+        local.credentials.push(own);
+        assert_eq!(finding(&cluster).summary.contains("not loaded the current /pki/ca.crt"), expected, "{changed_ago}");
+    }
 }
