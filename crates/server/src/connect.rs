@@ -9,7 +9,7 @@ use dolmen_ctl::connect::Destination;
 pub use dolmen_ctl::connect::{Limit, Link, Options, block_on, duration};
 use dolmen_host::Cluster;
 
-pub use self::local::{local_cluster, local_flags, member_at};
+pub use self::local::{local_cluster, local_flags, member_at, require_certain};
 
 /// The cluster that a command works on.
 pub struct Choice {

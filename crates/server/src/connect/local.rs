@@ -5,7 +5,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use dolmen_cli::{Call, Failure, note, shell};
+use dolmen_cli::{Call, Failure, escape, note, shell};
 use dolmen_host::{Cluster, Connection, Local, address};
 
 const TLS_FLAGS: [&str; 5] = ["cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
@@ -68,9 +68,32 @@ pub fn local_cluster() -> Result<Cluster, Failure> {
 /// The connection flags that `--local` stands for.
 ///
 /// # Errors
-/// Those of [`local_cluster`].
+/// Those of [`local_cluster`]; the member's URL is not known (exit code 2).
 pub fn local_flags(call: &Call) -> Result<Vec<(&'static str, String)>, Failure> {
-    Ok(if call.boolean("local") { local_cluster()?.connection.flags() } else { Vec::new() })
+    if !call.boolean("local") {
+        return Ok(Vec::new());
+    }
+    let cluster = local_cluster()?;
+    // Another server may listen at the default endpoint. Doctor changes nothing, and shows what is wrong with the files.
+    let has_default_url = |member: &&Local| member.flag("listen-client-urls").is_empty();
+    let needs_url = !names_endpoints(call) && call.command().usage != "doctor";
+    if let Some(member) = cluster.member.as_ref().filter(has_default_url).filter(|_| needs_url) {
+        require_certain(member)?;
+    }
+    Ok(cluster.connection.flags())
+}
+
+/// Refuses `--local` if the member may start with other settings than those that were found.
+///
+/// # Errors
+/// Lists the reasons (exit code 2).
+pub fn require_certain(member: &Local) -> Result<(), Failure> {
+    if member.doubts.is_empty() {
+        return Ok(());
+    }
+    let doubts = escape::line(member.doubts.join("; "));
+    Err(Failure::new(2, format!("--local: cannot tell the member's settings: {doubts}"))
+        .hint("correct that, or give the settings as flags in place of --local"))
 }
 
 /// Whether the cluster's TLS files are the ones for these endpoints.

@@ -24,6 +24,7 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
         return Err(Failure::new(2, format!("--local: cannot read a member's settings from {}", cluster.file))
             .hint("run `dolmen doctor`, or give the settings as flags in place of --local"));
     };
+    connect::require_certain(&member)?;
     if let Some(flag) = MEMBER_FLAGS.into_iter().find(|flag| !call.changed(flag) && is_unknown(&member, flag)) {
         return Err(Failure::new(2, format!("--local: {} does not tell the member's --{flag}", member.source))
             .hint(format!("add --{flag}")));
@@ -48,7 +49,10 @@ fn is_unknown(member: &Local, flag: &str) -> bool {
         "initial-cluster" => member.flag(flag).is_empty() && is_discovered(),
         _ => false,
     };
-    is_missing || member.unresolved.iter().any(|unresolved| unresolved == flag)
+    // A path that has a specifier is among the unresolved flags, unless it exists.
+    let mut after_percent = member.flag(flag).split('%').skip(1);
+    let has_specifier = !flag.ends_with("-dir") && after_percent.any(|rest| rest.starts_with(char::is_alphabetic));
+    is_missing || has_specifier || member.unresolved.iter().any(|unresolved| unresolved == flag)
 }
 
 /// The member's first repository, unless the argument may be a snapshot file. A pod's paths are not this machine's.
