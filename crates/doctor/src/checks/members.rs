@@ -381,9 +381,11 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
         let name = cluster.name(learner.id);
         let member = cluster.member(learner.id);
         let is_intended = is_shadow(learner) || member.is_some_and(Member::is_read_replica);
+        // Only the learner itself knows whether it is a read replica.
+        let is_known = member.is_some_and(|it| it.metrics.is_ok() || it.switch("read-replica").is_ok());
         let named = member.filter(|member| cluster.named.iter().any(|named| named.url == member.url));
         if let Some(Member { url, .. }) =
-            named.filter(|member| !is_intended && !cluster.discovered.contains(&member.url))
+            named.filter(|member| is_known && !is_intended && !cluster.discovered.contains(&member.url))
         {
             return Verdict::fail(format!("{name} is still a learner, so the endpoint {url} refuses writes."))
                 .fix("Promote the learner once it has caught up, or take it out of the clients' endpoints.")
@@ -399,10 +401,9 @@ pub fn learners(cluster: &Cluster) -> Option<Verdict> {
             _ if member.is_some_and(|member| member.is_read_replica()) => {
                 Verdict::pass(format!("{name} is a read replica."))
             }
-            // Only the learner itself knows whether it is a read replica.
-            _ if !member.is_some_and(|it| it.metrics.is_ok() || it.switch("read-replica").is_ok()) => Verdict::unknown(
-                format!("Cannot tell whether the learner {name} is a read replica, or was meant to vote."),
-            )
+            _ if !is_known => Verdict::unknown(format!(
+                "Cannot tell whether the learner {name} is a read replica, or was meant to vote."
+            ))
             .fix("Run doctor on its machine, or add it to --endpoints."),
             _ => Verdict::warn(format!("{name} is still a learner, and does not vote."))
                 .fix("Promote the learner, unless it is meant to stay a learner.")

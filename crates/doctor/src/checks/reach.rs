@@ -88,7 +88,7 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
             Stage::Tls,
             format!("{url} rejects the client certificate."),
             "Give --cert and --key with a valid client certificate from a CA in the member's --trusted-ca-file. Its \
-             log has the reason.",
+             log has the reason. etcd reads a changed CA file only when it restarts.",
         ),
         // If a member advertises this URL, its port and scheme are probably right.
         _ if contact.closes_all || is_closed && cluster.listed.iter().any(|it| it.client_ur_ls.contains(url)) => (

@@ -96,10 +96,7 @@ pub fn not_reloaded(host: &Host) -> Option<Verdict> {
         own.authorities_changed.is_some_and(is_newer) && (logged.is_some() || own.prefix.is_empty() && rejects_doctor)
     })?;
     let file = own.tls.ca_file.as_ref()?.display();
-    let step = format!(
-        "Check that {file} has every CA that is still in use. Restart only one member at a time, and only while the \
-         others have a quorum or there are none"
-    );
+    let step = format!("Check that {file} has every CA that is still in use, and restart only one member at a time");
     let verdict = host
         .fail(format!("rejects certificates, and has not loaded the current {file}: etcd reads it only at its start"));
     let step = match host.setup.pod() {

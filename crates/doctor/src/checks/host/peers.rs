@@ -178,7 +178,8 @@ pub fn rejected(host: &Host) -> Option<Verdict> {
                 format!("is rejected by {name}, which does not accept its peer certificate"),
                 format!(
                     "Set {} to a certificate from the CA of {name}, for the address that this machine connects \
-                     from, and with the name in any --peer-cert-allowed-cn or --peer-cert-allowed-hostname",
+                     from, and with the name in any --peer-cert-allowed-cn or --peer-cert-allowed-hostname. If {name} \
+                     runs etcd and its CA file has changed, restart {name} instead",
                     host.setting("peer-cert-file")
                 ),
             ),
