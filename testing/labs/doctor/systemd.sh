@@ -98,6 +98,7 @@ fault 'data: log' 'write-ahead log' 'overwrite $DATA/member/wal/0*.wal 300 40; s
 fault 'data: locked' 'another process has it open' 'systemd-run -u other flock $DATA/member/snap/db sleep 99; sleep 1; start'
 fault 'data: wiped' 'lost its data' 'rm -r $DATA; start' "$REJOIN"
 fault 'data: wiped and joining' 'lost its data' 'rm -r $DATA; set_variable INITIAL_CLUSTER_STATE=existing; start'
+OTHERS=stop fault 'data: wiped without a quorum' 'would create an empty cluster.*other members' 'rm -r $DATA'
 fault 'data: unused restore' 'later restore in .*another cluster, leave.*save a snapshot first' \
     'systemctl start etcd; ctl snapshot save a.db; sleep 2; dolmen utl snapshot restore a.db --data-dir $DATA-new'
 
@@ -135,6 +136,7 @@ fault 'tls: allowed name' 'ALLOWED_CN in .* allows only the common name etcd' 's
 fault 'tls: plain peer' 'uses http for its peers.*PEER_CERT_FILE' 'sed -i "/^ETCD_PEER_/d; /PEER_URLS/s/https/http/" $SETTINGS; start'
 fault 'tls: source address' 'connects from 10.0.0.77, which is not in' \
     'ip address add 10.0.0.77/32 dev eth0; ip route add 10.0.0.2/31 dev eth0 src 10.0.0.77; start'
+fault 'tls: changed authority' 'not loaded the current .*ca.crt' "$RUNS; sleep 4; authority; certificate server"
 fault 'tls: other authority' 'does not trust the authority' 'authority; certificate peer; certificate server; start'
 
 ((FAILURES == 0))
