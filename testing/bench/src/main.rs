@@ -31,6 +31,7 @@ mod history;
 mod idle;
 mod kubernetes;
 mod lean;
+mod mount_namespace;
 mod page;
 mod parts;
 mod replay;
@@ -44,7 +45,7 @@ mod zones;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use dolmen_harness::{builds, go, member, mount_namespace, run};
+use dolmen_harness::{builds, go, member, run};
 use go::GoBinary;
 use parts::{Client, WORK, Work};
 use results::{Figures, Results, Round};
