@@ -5,18 +5,20 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use dolmen_api::ExtraMetrics;
 use dolmen_api::prometheus::{Page, Type};
+use dolmen_machine::Membership;
 use dolmen_net::ConnectionLimit;
+use dolmen_node::Handle;
 use dolmen_transport::{NetworkStats, PeerStats, SnapshotCounts};
-use dolmen_types::MemberId;
 
 use crate::ports::ConnectionLimits;
 
 /// The metric families of ports and peers.
-pub fn families(local: MemberId, stats: Arc<NetworkStats>, connection_limits: ConnectionLimits) -> ExtraMetrics {
+pub fn families(node: Handle, stats: Arc<NetworkStats>, connection_limits: ConnectionLimits) -> ExtraMetrics {
     Box::new(move |page| {
         connections(page, &connection_limits);
         let peers = stats.peers();
-        let local = local.to_string();
+        let local = node.status().member_id.to_string();
+        known_peers(page, &local, &node.members());
         pairs(page, &local, &peers);
         bytes(page, &peers);
         page.family(
@@ -60,12 +62,16 @@ fn connections(page: &mut Page, connection_limits: &ConnectionLimits) {
     }
 }
 
-fn pairs(page: &mut Page, local: &str, peers: &[Arc<PeerStats>]) {
+/// As in etcd, each member counts 1, this one too, and each removed member 0.
+fn known_peers(page: &mut Page, local: &str, membership: &Membership) {
     page.family("etcd_network_known_peers", Type::Gauge, "The current number of known peers.");
-    let all = peers.iter().map(|peer| peer.id.to_string()).chain([local.to_owned()]);
-    for remote in all {
-        page.sample("etcd_network_known_peers", &[("Local", local), ("Remote", &remote)], 1.0);
+    let members = membership.members.keys().map(|id| (id, 1.0));
+    for (remote, value) in members.chain(membership.removed.iter().map(|id| (id, 0.0))) {
+        page.sample("etcd_network_known_peers", &[("Local", local), ("Remote", &remote.to_string())], value);
     }
+}
+
+fn pairs(page: &mut Page, local: &str, peers: &[Arc<PeerStats>]) {
     page.family("etcd_network_active_peers", Type::Gauge, "The current number of active peer connections.");
     for peer in peers {
         let labels = [("Local", local), ("Remote", &peer.id.to_string())];
