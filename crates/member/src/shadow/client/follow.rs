@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -167,6 +168,7 @@ impl Follower {
         let copies = !can_compare || theirs - own > if progress.needs_copy { 0 } else { limit };
         progress.target = theirs;
         let (queue, queued) = mpsc::unbounded_channel();
+        let received = AtomicI64::new(if copies { theirs } else { own });
         let follow = async {
             progress.reading_since = Some(Instant::now());
             if can_compare {
@@ -198,13 +200,13 @@ impl Follower {
             self.source.send_replace(Some(etcd.clone()));
             tokio::select! {
                 stop = self.apply_events(queued) => stop,
-                stop = self.poll(&etcd, &mut progress.tables) => stop,
+                stop = self.poll(&etcd, &received, &mut progress.tables) => stop,
             }
         };
         // The watch is read from the start, so that etcd does not have to catch it up after a copy.
         let receive = async {
             let room = Arc::new(Semaphore::new(QUEUE_BYTES));
-            let ended = receive(&etcd, if copies { theirs } else { own }, &queue, &room).await;
+            let ended = receive(&etcd, &received, &queue, &room).await;
             if self.source.borrow().is_some() {
                 // Waits until the queued events are applied: they may be the last that etcd ever sends.
                 let _timeout = timeout(STALL_TIMEOUT, room.acquire_many(QUEUE_BYTES as u32)).await;
@@ -262,11 +264,16 @@ impl Follower {
         }
     }
 
-    async fn poll(&self, etcd: &Client, tables: &mut Tables) -> Result<Infallible, Stop> {
+    /// Follows what a watch does not show, and checks that the watch keeps up: it has `received` all up to that revision.
+    async fn poll(&self, etcd: &Client, received: &AtomicI64, tables: &mut Tables) -> Result<Infallible, Stop> {
         let (mut last, mut advanced) = (0, Instant::now());
         loop {
             sleep(POLL_INTERVAL).await;
             let (theirs, own) = (self.revision_of(etcd).await?, self.services.node.revision());
+            // The watch can fall this far behind if the shadow was paused.
+            if theirs - received.load(Relaxed) > 2 * MAX_CATCH_UP {
+                return Err(Error::client("the watch has fallen too far behind").into());
+            }
             if own > last || own >= theirs {
                 (last, advanced) = (own, Instant::now());
             } else if advanced.elapsed() > STALL_TIMEOUT {
@@ -311,13 +318,14 @@ pub(super) fn catch_up_limit(etcd: &pb::StatusResponse, store: &Reader) -> i64 {
     if may_be_large { SHORT_CATCH_UP } else { MAX_CATCH_UP }
 }
 
-/// Queues the events after revision `last`, and checks that none is missing.
+/// Queues the events after the revision in `received`, which it advances, and checks that none is missing.
 async fn receive(
     etcd: &Client,
-    mut last: i64,
+    received: &AtomicI64,
     queue: &mpsc::UnboundedSender<Queued>,
     room: &Arc<Semaphore>,
 ) -> Result<Infallible, Stop> {
+    let mut last = received.load(Relaxed);
     let (_open, mut responses) = etcd.watch_once(Watch::new(ZERO).range_end(ZERO).start_revision(last + 1)).await?;
     loop {
         let response = responses.next().await.ok_or_else(|| Error::client("etcd has ended the watch"))??;
@@ -334,9 +342,6 @@ async fn receive(
             let share = room.clone().acquire_many_owned(bytes.min(QUEUE_BYTES) as u32).await;
             let _receiver_gone = queue.send((events.to_vec(), share.expect("the semaphore is never closed")));
         }
-        // The watch can fall this far behind if the shadow was paused.
-        if !response.events.is_empty() && response.header.is_some_and(|now| now.revision - last > 2 * MAX_CATCH_UP) {
-            return Err(Error::client("the watch has fallen too far behind").into());
-        }
+        received.store(last, Relaxed);
     }
 }
