@@ -19,6 +19,7 @@
 //!   whole revisions at a time: a feed joins fragments first.
 //! * **Permissions and compaction are the cluster's decision.** Every watcher begins on a feed of its own, with the
 //!   client's token and start revision. It is merged only once that feed is current, so it has had any such error by then.
+//! * **A client may resume after any header.** That of events names the last of them, whatever the member has sent.
 //! * **Progress is never ahead of events.** It names a watcher's next revision minus one, and goes through the same queue.
 //!   Feeds that catch up do so on other calls, and delay no progress of current ones. A client's request is answered
 //!   when each of its watchers has heard from its feed. One response covers the stream if a revision is true for all its

@@ -96,12 +96,14 @@ impl Batch {
         self.fragments.iter().map(|fragment| fragment.events.len()).sum()
     }
 
-    /// The responses for a watcher, with the events from revision `next` on.
+    /// The responses for a watcher, with the events from revision `next` on. Their header names the last event, because
+    /// that of an etcd member may be ahead of the events, and the next member may be behind it.
     pub fn responses(&self, watch_id: i64, next: i64) -> impl Iterator<Item = Response> {
+        let header = self.header.map(|header| ResponseHeader { revision: self.last, ..header });
         self.fragments.iter().enumerate().filter_map(move |(at, Fragment { events, starts })| {
             let (_, offset) = starts.get(starts.partition_point(|(revision, _)| *revision < next))?;
             let fragment = at + 1 < self.fragments.len();
-            let head = WatchResponse { header: self.header, watch_id, fragment, ..Default::default() };
+            let head = WatchResponse { header, watch_id, fragment, ..Default::default() };
             Some(Response { head, events: events.slice(offset..) })
         })
     }

@@ -230,6 +230,7 @@ impl World {
                 let got = std::mem::take(&mut client.partial);
                 let last = *got.last().unwrap();
                 assert_eq!(got, self.events_in(client.next.insert(id, last + 1).unwrap(), last));
+                assert_eq!(revision, last, "a header that a client could not resume after");
             }
         }
         self.clients.insert(at, client);
