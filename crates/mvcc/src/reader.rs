@@ -13,7 +13,7 @@ use crate::kv::{KeyValueRef, key_of, put_key};
 use crate::range::{Meta, RangeError, RangeOptions, RangeResult, RangeSlices, bounds, resolve};
 use crate::snapshot::SnapshotSource;
 use crate::state::{Found, Slot};
-use crate::store::{Capture, IndexOf, Pin, Shared};
+use crate::store::{Capture, IndexOf, Inner, Pin, Shared};
 use crate::turns::turn;
 use crate::txn::check_revision;
 
@@ -99,8 +99,7 @@ impl Reader {
     /// are kept while it exists, so drop it soon.
     pub fn read(&self) -> ReadTxn {
         let inner = self.shared.inner.read();
-        let pin = self.shared.pin(&inner, inner.floor());
-        ReadTxn { shared: self.shared.clone(), capture: inner.capture(), _pin: pin }
+        ReadTxn::new(&self.shared, &inner, inner.compact)
     }
 
     /// The encoded `KeyValue` of a revision; `None` if it was removed by a compaction.
@@ -147,10 +146,19 @@ impl Reader {
     /// # Errors
     /// The log cannot be read. A damaged record is included in [`Reader::damaged`] from then on.
     pub fn prev_payload(&self, key: &[u8], mod_revision: i64, nonblocking: bool) -> Result<Option<Bytes>, RangeError> {
+        self.prev_payload_by(mod_revision, nonblocking, |options| self.get(key, options))
+    }
+
+    fn prev_payload_by(
+        &self,
+        mod_revision: i64,
+        nonblocking: bool,
+        get: impl FnOnce(&RangeOptions) -> Result<RangeResult, RangeError>,
+    ) -> Result<Option<Bytes>, RangeError> {
         if mod_revision <= 1 {
             return Ok(None);
         }
-        match self.get(key, &RangeOptions { revision: mod_revision - 1, nonblocking, ..RangeOptions::default() }) {
+        match get(&RangeOptions { revision: mod_revision - 1, nonblocking, ..RangeOptions::default() }) {
             Ok(mut result) => Ok(result.kvs.pop()),
             Err(RangeError::Compacted | RangeError::FutureRevision) => Ok(None),
             Err(error) => {
@@ -167,22 +175,25 @@ impl Reader {
     /// # Errors
     /// `Compacted` if `from` is below the compact revision (equal is allowed); any other error means that the store is
     /// damaged.
-    pub fn history(
+    pub fn history(&self, from: i64, to: i64, visit: impl FnMut(Event) -> ControlFlow<()>) -> Result<(), RangeError> {
+        let capture = self.shared.inner.read().capture();
+        self.history_in(&capture, from, to, visit)
+    }
+
+    fn history_in(
         &self,
+        capture: &Capture,
         from: i64,
         to: i64,
         mut visit: impl FnMut(Event) -> ControlFlow<()>,
     ) -> Result<(), RangeError> {
-        let inner = self.shared.inner.read();
-        if from < inner.floor() {
+        if from < capture.floor() {
             return Err(RangeError::Compacted);
         }
-        let to = to.min(inner.current);
+        let to = to.min(capture.current);
         if from > to {
             return Ok(());
         }
-        let capture = inner.capture();
-        drop(inner);
         for record in capture.scan(from, to) {
             let event = match record {
                 Ok((rev, tombstone, payload)) => {
@@ -252,6 +263,13 @@ pub struct ReadTxn {
 }
 
 impl ReadTxn {
+    /// Pins the current state as if `compact` were its compact revision. Nothing above that may have been pruned.
+    pub(crate) fn new(shared: &Arc<Shared>, inner: &Inner, compact: Option<i64>) -> Self {
+        let mut capture = inner.capture();
+        capture.compact = compact;
+        Self { shared: shared.clone(), _pin: shared.pin(inner, capture.floor()), capture }
+    }
+
     /// The current revision at that moment.
     pub fn revision(&self) -> i64 {
         self.capture.current
@@ -287,6 +305,27 @@ impl ReadTxn {
         let at = resolve(options.revision, revision, self.capture.floor())?;
         let found = self.held()?.index().get(key, at);
         options.single(key, found, revision, |rev| self.read(rev, !options.nonblocking))
+    }
+
+    /// Like [`Reader::history`], for the pinned revisions.
+    ///
+    /// # Errors
+    /// As for [`Reader::history`].
+    pub fn history(&self, from: i64, to: i64, visit: impl FnMut(Event) -> ControlFlow<()>) -> Result<(), RangeError> {
+        self.reader().history_in(&self.capture, from, to, visit)
+    }
+
+    /// Like [`Reader::prev_payload`], for the pinned revisions.
+    ///
+    /// # Errors
+    /// As for [`Reader::prev_payload`].
+    pub fn prev_payload(&self, key: &Bytes, mod_revision: i64, nonblocking: bool) -> Result<Option<Bytes>, RangeError> {
+        let key = KeyRange::Single(key.clone());
+        self.reader().prev_payload_by(mod_revision, nonblocking, |options| self.range(&key, options))
+    }
+
+    fn reader(&self) -> Reader {
+        Reader { shared: self.shared.clone() }
     }
 
     /// Continues a read until the budget is spent. Returns the result once it is complete, and must not be called again

@@ -12,7 +12,7 @@ use crate::hash::{CompactionHash, HashKv};
 use crate::index::Index;
 use crate::kv::{KeyValueRef, key_of};
 use crate::range::RangeError;
-use crate::reader::Reader;
+use crate::reader::{ReadTxn, Reader};
 use crate::snapshot::Restored;
 use crate::state::Slot;
 use crate::txn::Txn;
@@ -662,6 +662,14 @@ impl Store {
     /// The compact revision up to which all superseded records have been reported as dead to the log; 0 if there is none.
     pub fn pruned(&self) -> i64 {
         self.prune.done
+    }
+
+    /// Pins the current state with all revisions from `revision` on, or as many of them as have not been pruned yet. `None`
+    /// if that gains nothing over the compact revision.
+    pub fn retain(&self, revision: i64) -> Option<ReadTxn> {
+        let pruned = self.prune.pass.as_ref().map_or(self.prune.done, |(at, _)| *at);
+        let first = revision.max(pruned);
+        (first < self.floor).then(|| ReadTxn::new(&self.shared, &self.shared.inner.read(), Some(first)))
     }
 
     /// The revision up to which pruning is allowed.

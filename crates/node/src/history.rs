@@ -1,9 +1,10 @@
 //! The store as read by the watch hub.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_mvcc::RangeError;
+use dolmen_mvcc::{RangeError, ReadTxn, Store};
 use dolmen_watch::{Event, HistoryError, Scan, Scanned};
 
 /// A range of revisions to read for watchers that are far behind, outside the node's thread, because it may only be on
@@ -15,7 +16,9 @@ pub struct HistoryJob {
 
 impl HistoryJob {
     pub(crate) fn new(scan: Scan, history: History) -> Self {
-        Self { scan, history: History { may_wait: true, ..history } }
+        // A compaction during the scan must not take away the previous values of its events.
+        let pinned = history.pinned.or_else(|| Some(Arc::new(history.reader.read())));
+        Self { scan, history: History { reader: history.reader, pinned, may_wait: true } }
     }
 
     /// Reads the revisions; pass the result to the node as [`crate::Input::Scanned`].
@@ -28,13 +31,27 @@ impl HistoryJob {
 #[derive(Clone)]
 pub(crate) struct History {
     reader: dolmen_mvcc::Reader,
+    /// The state to read in place of the current one. It may have revisions that are compacted by now.
+    pinned: Option<Arc<ReadTxn>>,
     /// Whether reads may wait for the disk. On the node's thread they may not.
     may_wait: bool,
 }
 
 impl History {
     pub(crate) fn new(reader: dolmen_mvcc::Reader) -> Self {
-        Self { reader, may_wait: false }
+        Self { reader, pinned: None, may_wait: false }
+    }
+
+    /// Keeps the events from revision `first` on readable although they are compacted, and releases earlier ones. Call it
+    /// after entries were applied, and before the store prunes or the hub reads.
+    pub(crate) fn retain(&mut self, store: &Store, first: i64) {
+        // The previous values of an event are those of the revision before it.
+        self.pinned = store.retain(first - 1).map(Arc::new);
+    }
+
+    /// Releases the retained revisions.
+    pub(crate) fn release(&mut self) {
+        self.pinned = None;
     }
 }
 
@@ -51,22 +68,36 @@ pub(crate) fn event(change: dolmen_mvcc::Change) -> Event {
 
 impl dolmen_watch::History for History {
     fn current(&self) -> i64 {
-        self.reader.revision()
+        self.pinned.as_ref().map_or_else(|| self.reader.revision(), |pinned| pinned.revision())
     }
 
     fn compact_revision(&self) -> i64 {
         self.reader.compact_revision().unwrap_or(0)
     }
 
+    fn first_revision(&self) -> i64 {
+        let compact = self.compact_revision();
+        // The events at the pinned revision itself lack their previous values.
+        self.pinned.as_ref().map_or(compact, |pinned| compact.min(pinned.compact_revision().unwrap_or(0) + 1))
+    }
+
     fn scan(&self, from: i64, to: i64, visit: &mut dyn FnMut(Event) -> ControlFlow<()>) -> Result<(), HistoryError> {
-        self.reader.history(from, to, visit).map_err(|error| match error {
+        let result = match &self.pinned {
+            Some(pinned) => pinned.history(from, to, visit),
+            None => self.reader.history(from, to, visit),
+        };
+        result.map_err(|error| match error {
             RangeError::Compacted => HistoryError::Compacted { from },
             other => HistoryError::Failed(Box::new(other)),
         })
     }
 
     fn previous(&self, key: &Bytes, mod_revision: i64) -> Result<Option<Bytes>, HistoryError> {
-        self.reader.prev_payload(key, mod_revision, !self.may_wait).map_err(|error| match error {
+        let result = match &self.pinned {
+            Some(pinned) => pinned.prev_payload(key, mod_revision, !self.may_wait),
+            None => self.reader.prev_payload(key, mod_revision, !self.may_wait),
+        };
+        result.map_err(|error| match error {
             error if error.is_cold() => HistoryError::Cold,
             RangeError::Log(dolmen_revlog::Error::Record { .. }) => HistoryError::Damaged,
             other => HistoryError::Failed(Box::new(other)),

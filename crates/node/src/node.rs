@@ -160,6 +160,8 @@ pub struct Config {
     pub progress_notify_nanos: u64,
     /// Watchers at most this far behind are served on the node's thread, because recent revisions are in memory.
     pub watch_near_revisions: i64,
+    /// Watchers that are further behind get the history in slices of about this size.
+    pub watch_slice_bytes: usize,
     /// Feature gate `PriorityRequest`.
     pub priority_request: bool,
     /// Seeds raft's election timeouts and the index of watchers. Must be kept secret: see [`dolmen_watch::Config::seed`].
@@ -184,6 +186,8 @@ impl Config {
     pub const SLOW_APPLY_NANOS: u64 = 100_000_000;
     /// Default of [`Config::watch_near_revisions`]: revisions this recent are nearly always still in memory.
     pub const WATCH_NEAR_REVISIONS: i64 = 256;
+    /// Default of [`Config::watch_slice_bytes`]: a response stays below the 4 MiB that most clients accept.
+    pub const WATCH_SLICE_BYTES: usize = 1 << 20;
 
     /// The election timeout, before raft randomizes it.
     pub fn election_nanos(&self) -> u64 {
@@ -402,6 +406,7 @@ impl Node {
             max_request_bytes: config.max_request_bytes,
             progress_interval: Duration::from_nanos(config.progress_notify_nanos),
             near_revisions: config.watch_near_revisions,
+            slice_bytes: config.watch_slice_bytes,
             seed: config.seed ^ config.incarnation,
             ..dolmen_watch::Config::default()
         };
@@ -616,6 +621,7 @@ impl Node {
         }
         self.cx.effects.busy |= self.can_apply();
         self.cx.effects.remove.extend(self.snapshots.ignored());
+        self.publish_term();
         self.background();
         self.log.release(&mut self.cx);
         self.open_renewals();

@@ -101,6 +101,7 @@ pub struct Shared {
     member_id: MemberId,
     cluster_id: ClusterId,
     raft: PublishedRaftStatus,
+    applied_term: AtomicU64,
     marked: AtomicU64,
     logged: AtomicU64,
     role: Role,
@@ -177,6 +178,7 @@ impl Shared {
             member_id,
             cluster_id,
             raft: PublishedRaftStatus::default(),
+            applied_term: AtomicU64::new(0),
             marked: AtomicU64::new(0),
             logged: AtomicU64::new(0),
             role,
@@ -378,6 +380,10 @@ impl Shared {
         self.metrics.proposals_pending.set(pending as u64);
     }
 
+    pub(crate) fn set_applied_term(&self, term: Term) {
+        self.applied_term.store(term.get(), Ordering::Relaxed);
+    }
+
     pub(crate) fn set_membership(&self, membership: Membership) {
         *self.membership.write() = Arc::new(membership);
     }
@@ -481,6 +487,12 @@ impl Handle {
     /// A reader of the current key space. Get a new one for each use, because a snapshot from the leader replaces it.
     pub fn reader(&self) -> dolmen_mvcc::Reader {
         self.shared.reader.read().clone()
+    }
+
+    /// The term of the last applied entry, which the headers of responses report, as in etcd. [`Status::term`] may be one
+    /// in which this member only campaigns.
+    pub fn applied_term(&self) -> Term {
+        Term::new(self.shared.applied_term.load(Ordering::Relaxed))
     }
 
     /// The current revision of the key space.

@@ -18,18 +18,18 @@
 //! [`Budget::is_spent`]: crate::budget::Budget::is_spent
 
 use crate::event::{Encoded, History, HistoryError};
-use crate::hub::{Hub, State};
+use crate::hub::{Hub, State, TURN};
 use crate::scan::{Bounds, Member, Scan, Scanned, Share, Slice};
 
-/// Maximum number of watchers served by one scan of the history.
-const MAX_GROUP: usize = 4096;
+/// Maximum number of watchers served by one scan of the history. They join it over several turns.
+const MAX_GROUP: usize = 1 << 16;
 /// Initial and minimum estimate of the revisions that one scan of the history covers. Watchers further ahead join a
 /// later scan.
 const REACH: i64 = 1 << 14;
-/// Byte limits of a history scan on another thread. The encoded responses may be much larger than the data read.
-const FAR: Bounds = Bounds { read: 1 << 20, encoded: 16 << 20, give_up: false };
-/// Byte limits of a history scan on another thread when memory is short.
-const SHORT: Bounds = Bounds { encoded: 1 << 20, ..FAR };
+/// Bytes that a history scan on another thread may encode. That may be much more than the data read.
+const FAR_ENCODED: usize = 16 << 20;
+/// Replaces [`FAR_ENCODED`] when memory is short.
+const SHORT_ENCODED: usize = 1 << 20;
 
 /// Maximum number of watchers served by one scan of recent revisions on the node's thread. `NEAR` has the byte limits
 /// of such a scan.
@@ -40,13 +40,23 @@ const NEAR_COST: usize = 512;
 
 #[derive(Default)]
 pub(crate) struct Lanes {
-    /// Whether a history scan is running on another thread.
-    in_flight: bool,
+    far: Far,
     sweep: Sweep,
-    /// The result of a finished scan, the watchers that it was read for, and how many of them have been served.
-    serving: Option<(Slice, Vec<Member>, usize)>,
     /// The highest revision known to be too large to read on the node's thread, or to require reading from a disk.
     heavy: i64,
+}
+
+/// The stages of a scan in the far lane.
+#[derive(Default)]
+enum Far {
+    #[default]
+    Idle,
+    /// Unsynced watchers join the scan, from this next revision and slot on.
+    Joining(Scan, (i64, u32)),
+    /// The scan is running on another thread.
+    Running,
+    /// The scan's result, the watchers that it was read for, and how many of them have been served.
+    Serving(Slice, Vec<Member>, usize),
 }
 
 /// One pass over the history.
@@ -71,9 +81,35 @@ type Run = (u32, bool, u32, i64);
 
 impl Hub {
     /// Returns the next range of past revisions to read, if any: run it on any thread and pass the result to
-    /// [`Hub::scanned`]. There is only one at a time.
+    /// [`Hub::scanned`]. There is only one at a time. For very many watchers it takes several calls, and [`Hub::work`]
+    /// reports that there is more to do.
     pub fn next_scan(&mut self) -> Option<Scan> {
-        if self.lanes.in_flight || self.lanes.serving.is_some() || self.budget.is_spent() {
+        let (mut scan, from) = match std::mem::take(&mut self.lanes.far) {
+            Far::Idle => self.begin_scan()?,
+            Far::Joining(scan, from) => (scan, from),
+            busy => {
+                self.lanes.far = busy;
+                return None;
+            }
+        };
+        // All watchers that the scan will reach join it, so that its revisions are read once.
+        let end = self.lanes.sweep.from.saturating_add(self.lanes.sweep.reach);
+        let mut reached = self.unsynced.range(from..(end, 0));
+        for (_, slot) in reached.by_ref().take(TURN) {
+            self.join(&mut scan, *slot);
+        }
+        if let Some(next) = reached.next().filter(|_| scan.watchers() < MAX_GROUP) {
+            self.lanes.far = Far::Joining(scan, *next);
+            return None;
+        }
+        self.lanes.far = Far::Running;
+        Some(scan)
+    }
+
+    /// Begins the next scan of the sweep, if a watcher is far behind and there is memory for its responses. Also returns
+    /// the position in `unsynced` from which watchers join it.
+    fn begin_scan(&mut self) -> Option<(Scan, (i64, u32))> {
+        if self.budget.is_spent() {
             return None;
         }
         let near = self.near();
@@ -84,15 +120,10 @@ impl Hub {
             Some(next) => (next, sweep.end),
             None => (first(0)?, self.revision),
         };
-        let bounds = if self.budget.is_short() { SHORT } else { FAR };
-        let mut scan = Scan::new(from, bounds, self.budget.clone(), self.seeds.next_u64());
-        let reached = (from, 0)..(from.saturating_add(sweep.reach), 0);
-        for (_, slot) in self.unsynced.range(reached).take(MAX_GROUP) {
-            self.join(&mut scan, *slot);
-        }
         (self.lanes.sweep.from, self.lanes.sweep.end) = (from, end);
-        self.lanes.in_flight = true;
-        Some(scan)
+        let encoded = if self.budget.is_short() { SHORT_ENCODED } else { FAR_ENCODED };
+        let bounds = Bounds { read: self.config.slice_bytes, encoded, give_up: false };
+        Some((Scan::new(from, bounds, self.budget.clone(), self.seeds.next_u64()), (from, 0)))
     }
 
     /// Accepts the result of a scan. [`Hub::work`] distributes it to the watchers.
@@ -100,14 +131,14 @@ impl Hub {
     /// # Errors
     /// The store's error. No watcher has advanced.
     pub fn scanned(&mut self, scanned: Scanned) -> Result<(), HistoryError> {
-        self.lanes.in_flight = false;
+        self.lanes.far = Far::Idle;
         let slice = scanned.result?;
         let sweep = &mut self.lanes.sweep;
         // Watchers that did not fit into this scan come first in the next one.
         let leaves_some = slice.shares.iter().any(|share| matches!(share, Share::Later));
         sweep.at = if leaves_some { sweep.from } else { slice.through + 1 };
         sweep.reach = (4 * (slice.through - sweep.from)).max(REACH);
-        self.lanes.serving = Some((slice, scanned.members, 0));
+        self.lanes.far = Far::Serving(slice, scanned.members, 0);
         Ok(())
     }
 
@@ -119,26 +150,22 @@ impl Hub {
     /// Serves watchers that are behind, from a finished scan or from recent revisions in memory; `true` when there is
     /// more to do at once.
     pub(crate) fn work_lanes(&mut self, source: &dyn History, left: &mut usize) -> Result<bool, HistoryError> {
-        if self.unsynced.is_empty() && self.lanes.serving.is_none() {
+        if self.unsynced.is_empty() && matches!(self.lanes.far, Far::Idle | Far::Running) {
             return Ok(false);
         }
-        let compact = source.compact_revision();
-        while let Some((_, slot)) = self.unsynced.first().copied().filter(|(next, _)| *next < compact) {
+        let first = source.first_revision();
+        while let Some((_, slot)) = self.unsynced.first().copied().filter(|(next, _)| *next < first) {
             if *left == 0 {
                 return Ok(true);
             }
             self.leave_unsynced(slot);
-            self.cancel_compacted(slot, compact);
+            self.cancel_compacted(slot, source.compact_revision());
             *left -= 1;
         }
-        if let Some((slice, members, at)) = self.lanes.serving.take() {
-            let to = members.len().min(at + *left);
-            *left -= to - at;
-            self.serve(&slice, &members[at..to]);
-            if to < members.len() {
-                self.lanes.serving = Some((slice, members, to));
-            }
-        }
+        self.lanes.far = match std::mem::take(&mut self.lanes.far) {
+            Far::Serving(slice, members, at) => self.serve_some(slice, members, at, left),
+            other => other,
+        };
         while *left > 0 && !self.budget.is_spent() {
             let Some((from, _)) = self.unsynced.range((self.near(), 0)..).next().copied() else { break };
             let mut scan = Scan::new(from, NEAR, self.budget.clone(), self.seeds.next_u64());
@@ -155,7 +182,20 @@ impl Hub {
             }
         }
         let near = !self.budget.is_spent() && self.unsynced.range((self.near(), 0)..).next().is_some();
-        Ok(near || self.lanes.serving.is_some())
+        let far = match self.lanes.far {
+            Far::Idle => self.unsynced.len() > TURN && !self.budget.is_spent(),
+            Far::Joining(..) | Far::Serving(..) => true,
+            Far::Running => false,
+        };
+        Ok(near || far)
+    }
+
+    /// Serves the next watchers of a finished scan.
+    fn serve_some(&mut self, slice: Slice, members: Vec<Member>, at: usize, left: &mut usize) -> Far {
+        let to = members.len().min(at + *left);
+        *left -= to - at;
+        self.serve(&slice, &members[at..to]);
+        if to < members.len() { Far::Serving(slice, members, to) } else { Far::Idle }
     }
 
     /// Watchers whose next revision is at least this one are served on the node's thread (the near lane).
@@ -192,29 +232,30 @@ impl Hub {
 
     fn serve_run(&mut self, slice: &Slice, run: Run, slots: &[u32]) {
         let (stream, _, audience, next) = run;
-        let (responses, damaged) = match &slice.shares[audience as usize] {
-            // The responses end before the next revision of these watchers: they are for watchers with the same range
-            // and filters that are further behind.
-            Share::Responses { damaged: Some(damaged), .. } if *damaged < next => return,
-            Share::Responses { responses, damaged } => (responses, *damaged),
+        let (response, damaged) = match &slice.shares[audience as usize] {
+            // The events end before the next revision of these watchers: they are for watchers with the same range and
+            // filters that are further behind.
+            Share::Events { damaged: Some(damaged), .. } if *damaged < next => return,
+            Share::Events { response, damaged } => (response, *damaged),
             Share::Later => return,
             Share::TooLarge(bytes) => return self.too_large(stream, *bytes),
         };
         for slot in slots {
             self.leave_unsynced(*slot);
         }
-        for response in responses {
-            let Some((bytes, events, first)) = response.from(next) else { continue };
-            if !self.send(slots, slice.current, &Encoded { bytes, events }) {
-                for slot in slots {
-                    self.watcher_mut(*slot).next = first;
-                    self.make_victim(*slot);
-                }
-                return;
+        // Clients resume after a header, so it names what these watchers have received, and not the store's revision.
+        let through = damaged.map_or(slice.through, |damaged| damaged - 1);
+        if let Some((bytes, events, first)) = response.from(next)
+            && !self.send(slots, through, &Encoded { bytes, events })
+        {
+            for slot in slots {
+                self.watcher_mut(*slot).next = first;
+                self.make_victim(*slot);
             }
+            return;
         }
         for slot in slots {
-            self.watcher_mut(*slot).next = damaged.unwrap_or(slice.through + 1);
+            self.watcher_mut(*slot).next = through + 1;
             match damaged {
                 Some(_) => self.await_repair(*slot),
                 None => self.place(*slot),

@@ -14,7 +14,7 @@ use crate::head::{bytes_field_len, put_bytes};
 /// Why the store could not return its history.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The requested revision is below the compact revision, although [`History::compact_revision`] reported otherwise.
+    /// The requested revision is below [`History::first_revision`], which has risen since it was asked for.
     #[error("revision {from} is compacted")]
     Compacted { from: i64 },
     /// The store could not be read; fatal for the member.
@@ -37,8 +37,14 @@ pub trait History {
     /// The lowest revision that can still be requested; 0 when nothing was compacted.
     fn compact_revision(&self) -> i64;
 
+    /// The lowest revision whose events can be read. It is below the compact revision while the store retains what
+    /// [`Hub::first_needed`](crate::Hub::first_needed) names.
+    fn first_revision(&self) -> i64 {
+        self.compact_revision()
+    }
+
     /// Passes the events of main revisions `from..=to` to `visit` in order, until it breaks. `from` is never below the
-    /// compact revision; the event *at* the compact revision is part of the history, even if it is a tombstone. Events
+    /// first revision; the event *at* the compact revision is part of the history, even if it is a tombstone. Events
     /// must not be collected first: a revision may not fit in memory. A put whose record is damaged is passed as
     /// described for [`Event::is_damaged`], and its repair is requested.
     ///
@@ -47,7 +53,7 @@ pub trait History {
     fn scan(&self, from: i64, to: i64, visit: &mut dyn FnMut(Event) -> ControlFlow<()>) -> Result<(), HistoryError>;
 
     /// The encoded `mvccpb.KeyValue` of the key at main revision `mod_revision - 1`; `None` when it did not exist, or
-    /// when that revision is compacted.
+    /// when that revision is compacted and not retained.
     ///
     /// # Errors
     /// [`HistoryError::Damaged`] when the record is damaged; [`HistoryError::Cold`]; others are fatal.

@@ -1,4 +1,7 @@
-//! The hub: requests, and the states of watchers. `live` handles live events, `catch_up` the history.
+//! The hub: requests, and the states of watchers. `live` handles live events, `catch_up` the history, and `progress` the
+//! responses without events.
+
+mod progress;
 
 use std::collections::btree_map::IntoIter;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,6 +20,7 @@ use crate::head::{HeadFields, put_bytes};
 use crate::index::{Index, Place};
 use crate::live::Live;
 use crate::outbox::{Attached, CloseReason, FragmentEnd, Frame, Outbox, Pushed, Shared};
+use crate::retention::Retention;
 use crate::scan::{Audience, MAX_RESPONSE};
 
 /// Identifies a stream; unique during the life of the process.
@@ -47,6 +51,8 @@ pub struct Config {
     /// Watchers at most this many revisions behind are served on the caller's thread, because recent data is in memory;
     /// others by [`Hub::next_scan`].
     pub near_revisions: i64,
+    /// Bytes of history after which a scan on another thread ends its slice.
+    pub slice_bytes: usize,
     /// Memory limit for responses that are queued in all outboxes or being sent, in bytes.
     pub queue_bytes: usize,
     /// Must not be known to clients, which could otherwise make look-ups slow: see the `index` module.
@@ -61,6 +67,7 @@ impl Default for Config {
             max_request_bytes: 1_572_864,
             progress_interval: Duration::from_secs(600),
             near_revisions: 256,
+            slice_bytes: 1 << 20,
             queue_bytes: 128 << 20,
             seed: 0,
         }
@@ -137,6 +144,8 @@ pub(crate) struct Watcher {
     /// All wanted events below this main revision have been sent, and none may be sent again. For a synced watcher it
     /// may lag behind the notified revision, because only matching watchers are updated.
     pub next: i64,
+    /// The revision at which the hub made it fall behind, as counted in [`Retention`], until it is synced again.
+    delayed_at: Option<i64>,
     pub state: State,
     pub no_put: bool,
     pub no_delete: bool,
@@ -169,6 +178,10 @@ struct Stream {
     /// Watchers that were created with a future start revision, ordered by it. Progress requests are not answered until
     /// it is reached. Entries whose revision has been reached are removed lazily.
     early: BTreeSet<(i64, u32)>,
+    /// The highest header of a creation or of events. Progress for the whole stream is never below it.
+    announced: i64,
+    /// The revision that readers saw at the last progress request, until that is answered.
+    progress_asked: Option<i64>,
     progress_at: Mono,
     /// Number of watchers that asked for progress responses.
     progress_watchers: usize,
@@ -176,7 +189,7 @@ struct Stream {
 
 /// Approximate number of watchers or events that one call of [`Hub::work`] processes. Each takes at most a microsecond,
 /// so other work for the node's thread waits only a few milliseconds.
-const TURN: usize = 4096;
+pub(crate) const TURN: usize = 4096;
 
 /// All watchers of a member. See the crate documentation.
 ///
@@ -206,6 +219,7 @@ pub struct Hub {
     repair_retry_at: Option<Mono>,
     pub(crate) live: Live,
     pub(crate) lanes: Lanes,
+    pub(crate) retention: Retention,
     /// Watchers of closed streams, with the stream's position.
     closing: VecDeque<(u32, IntoIter<i64, u32>)>,
     /// Streams whose outbox has space again, so that their paused watchers may continue.
@@ -214,6 +228,8 @@ pub struct Hub {
     progress: BTreeSet<(Mono, StreamId)>,
     /// Streams whose watchers are being sent progress, with the lowest watch id still to be served.
     sending_progress: VecDeque<(StreamId, i64)>,
+    /// Streams with a progress request, by the revision that must be notified before it is answered.
+    progress_requests: BTreeSet<(i64, StreamId)>,
     pub(crate) budget: Arc<Budget>,
     wakeups: Vec<(u16, u64)>,
     alive: u64,
@@ -245,10 +261,12 @@ impl Hub {
             repair_retry_at: None,
             live: Live::default(),
             lanes: Lanes::default(),
+            retention: Retention::default(),
             closing: VecDeque::new(),
             resumable: VecDeque::new(),
             progress: BTreeSet::new(),
             sending_progress: VecDeque::new(),
+            progress_requests: BTreeSet::new(),
             budget: Budget::new(config.queue_bytes),
             wakeups: Vec::new(),
             alive: 0,
@@ -277,6 +295,8 @@ impl Hub {
             victims: BTreeSet::new(),
             behind: 0,
             early: BTreeSet::new(),
+            announced: 0,
+            progress_asked: None,
             progress_at: self.after_interval(),
             progress_watchers: 0,
         };
@@ -321,6 +341,7 @@ impl Hub {
             range,
             start_revision: request.start_revision,
             next: if behind { request.start_revision } else { request.start_revision.max(current_revision + 1) },
+            delayed_at: None,
             state: State::Compacted,
             no_put: request.no_put,
             no_delete: request.no_delete,
@@ -335,15 +356,16 @@ impl Hub {
             self.progress.insert(due);
         }
         let slot = self.allocate(watcher);
-        let notified = self.notified;
+        let (revision, notified) = (self.revision, self.notified);
         let state = self.stream_mut(at);
         state.watchers.insert(id, slot);
+        state.announced = revision;
         state.behind += 1;
         if request.start_revision > notified {
             state.early.insert((request.start_revision, slot));
         }
         self.alive += 1;
-        let head = HeadFields { revision: self.revision, watch_id: id, created: true, ..self.head() };
+        let head = HeadFields { revision, watch_id: id, created: true, ..self.head() };
         self.reply(at, head, Bytes::new());
         if behind && request.start_revision < compact_revision {
             self.cancel_compacted(slot, compact_revision);
@@ -383,21 +405,6 @@ impl Hub {
         self.answered(stream);
     }
 
-    /// Answers a progress request if every watcher of the stream is synced and has started. Otherwise, without
-    /// watchers, or when the outbox is full, it sends nothing: clients ask again.
-    pub fn progress(&mut self, stream: StreamId) {
-        let Some(&at) = self.ids.get(&stream) else { return };
-        let notified = self.notified;
-        let state = self.stream_mut(at);
-        while state.early.first().is_some_and(|(start, _)| *start <= notified) {
-            state.early.pop_first();
-        }
-        if !state.watchers.is_empty() && state.behind == 0 && state.early.is_empty() {
-            self.send_progress(at, vec![NO_WATCHER]);
-        }
-        self.answered(stream);
-    }
-
     /// Reports that the stream's reader has made room in its outbox: watchers whose events were refused continue.
     pub fn room(&mut self, stream: StreamId) {
         self.resumable.push_back(stream);
@@ -429,22 +436,16 @@ impl Hub {
 
     // ---- changes of the store ----
 
-    /// Advances the time: progress responses may be due, and damaged records repaired. Nothing else depends on this
-    /// call, so its interval only affects the precision of those times.
+    /// Advances the time: progress responses may be due, damaged records repaired, and retained revisions released.
+    /// Nothing else depends on this call, so its interval only affects the precision of those times.
     pub fn tick(&mut self, now: Mono) {
         self.now = self.now.max(now);
         if self.repair_retry_at.is_some_and(|at| at <= self.now) {
             self.repair_retry_at = None;
             self.release_held();
         }
-        while let Some(&(at, stream)) = self.progress.first().filter(|(at, _)| *at <= self.now) {
-            self.progress.remove(&(at, stream));
-            let again = self.after_interval();
-            let Some(&at) = self.ids.get(&stream) else { continue };
-            self.stream_mut(at).progress_at = again;
-            self.progress.insert((again, stream));
-            self.sending_progress.push_back((stream, i64::MIN));
-        }
+        self.retention.expire(self.now);
+        self.schedule_progress();
     }
 
     /// Does a bounded part of the pending work: about [`TURN`] watchers and a few MiB. `true` means that there is more:
@@ -467,6 +468,13 @@ impl Hub {
             && self.sending_progress.is_empty()
             && !behind;
         Ok(!idle)
+    }
+
+    /// The first revision whose events, with their previous values, are still needed for watchers that were up to date
+    /// when it was written. The store should retain it and all later ones through a compaction: see
+    /// [`History::first_revision`].
+    pub fn first_needed(&self) -> i64 {
+        self.retention.first_needed(self.notified + 1)
     }
 
     /// The outboxes that became non-empty or were closed since the last call, in that order, as runtime and slot.
@@ -523,9 +531,10 @@ impl Hub {
         }
         let events = u64::from(encoded.events) * ids.len() as u64;
         let shared = Shared { head, tail: encoded.bytes.clone(), events: encoded.events, fragment_ends, ids };
-        let outbox = &self.stream(stream).outbox;
-        let Pushed::Taken { wake } = outbox.push(shared) else { return false };
-        let address = outbox.address();
+        let state = self.stream_mut(stream);
+        let Pushed::Taken { wake } = state.outbox.push(shared) else { return false };
+        state.announced = state.announced.max(revision);
+        let address = state.outbox.address();
         if wake {
             self.wakeups.push(address);
         }
@@ -544,6 +553,7 @@ impl Hub {
     /// Cancels a watcher whose next revision is compacted. The caller has removed it from the collection for its state.
     /// Its id stays in use.
     pub(crate) fn cancel_compacted(&mut self, slot: u32, compact_revision: i64) {
+        self.end_delay(slot);
         let watcher = self.watcher_mut(slot);
         watcher.state = State::Compacted;
         let (stream, watch_id) = (watcher.stream, watcher.id);
@@ -582,45 +592,6 @@ impl Hub {
             }
         }
         true
-    }
-
-    /// Sends progress to some watchers that asked for it. `false` when there are none.
-    fn send_some_progress(&mut self, left: &mut usize) -> bool {
-        let Some((stream, from)) = self.sending_progress.pop_front() else { return false };
-        let Some(&at) = self.ids.get(&stream) else { return true };
-        let some: Vec<(i64, u32)> =
-            self.stream(at).watchers.range(from..).take(*left).map(|(id, slot)| (*id, *slot)).collect();
-        if let Some((last, _)) = some.last()
-            && some.len() == *left
-            && *last < i64::MAX
-        {
-            self.sending_progress.push_front((stream, last + 1));
-        }
-        *left -= some.len();
-        let notified = self.notified;
-        let mut told = Vec::new();
-        for (id, slot) in some {
-            let watcher = self.watcher_mut(slot);
-            let quiet = std::mem::replace(&mut watcher.quiet, true);
-            // Everything up to the notified revision was sent, and the watcher has started.
-            let due = watcher.is_synced() && watcher.start_revision <= notified;
-            if watcher.progress_notify && quiet && due {
-                told.push(id);
-            }
-        }
-        if !told.is_empty() {
-            self.send_progress(at, told);
-        }
-        true
-    }
-
-    fn send_progress(&mut self, at: u32, ids: Vec<i64>) {
-        let head = HeadFields { revision: self.notified, ..self.head() };
-        let outbox = &self.stream(at).outbox;
-        if outbox.push_optional(Shared { head, tail: Bytes::new(), events: 0, fragment_ends: Vec::new(), ids }) {
-            let address = outbox.address();
-            self.wakeups.push(address);
-        }
     }
 
     fn head(&self) -> HeadFields {
@@ -689,6 +660,7 @@ impl Hub {
 
     /// Removes a watcher from all structures except its stream's map of ids.
     fn forget(&mut self, slot: u32) -> Watcher {
+        self.end_delay(slot);
         match self.watcher(slot).state {
             State::Synced(_) => self.leave_index(slot),
             State::Unsynced { .. } => self.leave_unsynced(slot),
@@ -748,11 +720,21 @@ impl Hub {
     pub(crate) fn fall_behind(&mut self, slot: u32, main: i64) {
         let watcher = self.watcher_mut(slot);
         watcher.next = watcher.next.max(main);
+        watcher.delayed_at = Some(main);
+        self.retention.add(main, self.now);
         self.leave_index(slot);
         self.place(slot);
     }
 
+    /// Records that a watcher no longer needs the store to retain anything.
+    fn end_delay(&mut self, slot: u32) {
+        if let Some(main) = self.watcher_mut(slot).delayed_at.take() {
+            self.retention.remove(main);
+        }
+    }
+
     fn make_synced(&mut self, slot: u32) {
+        self.end_delay(slot);
         let watcher = self.watchers[slot as usize].as_mut().expect("slots in use hold a watcher");
         watcher.state = State::Synced(self.index.insert(&watcher.range, slot));
         let stream = watcher.stream;

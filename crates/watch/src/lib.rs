@@ -26,18 +26,20 @@
 //!
 //! Calls that notify the hub only record the work. [`Hub::work`], called once per turn of the node, does a bounded part
 //! of it and returns whether there is more. Longer reads are returned as a [`Scan`], to be run on another thread. Only
-//! progress responses wait for a tick.
+//! periodic progress responses wait for a tick.
 //!
 //! # Guarantees
 //!
 //! * All events of one revision are in one response (or in fragments of one), in order of `sub`. A watcher receives
 //!   events in order of revision, each once, none before `start_revision`.
-//! * A watcher's responses follow its created reply. A progress response with revision R follows every event at or
-//!   below R of the watchers concerned. Both hold because each stream has a single queue, and because progress only
-//!   names notified revisions.
+//! * A watcher's responses follow its created reply.
+//! * A client may resume after the header of any response with events or progress: the watcher has then been sent all its
+//!   events up to that revision, and none beyond it. These headers never fall. A created reply names the store's revision,
+//!   as in etcd, which may be above them.
 //! * The encoded form of an event is created once and shared ([`Frame::tail`]); each watcher adds a small head.
 //! * A watcher whose next revision has been compacted is cancelled with the compact revision, and keeps its id until
-//!   the client cancels it or the stream ends.
+//!   the client cancels it or the stream ends. For a watcher that only the hub has delayed, the store retains the
+//!   revisions (`crates/watch/src/retention.rs`).
 //!
 //! Not included: permissions (the caller rejects requests with [`Hub::refuse`]), gRPC, threads and clocks.
 //!
@@ -52,8 +54,8 @@
 //!    next turn.
 //! 3. A revision with more than 512 events is not distributed. Watchers that want part of it fall behind and read it
 //!    from the store. It may arrive in parts, before readers see it.
-//! 4. Each stream has a bounded outbox (`crates/watch/src/outbox.rs`) of 128 entries and 16 MiB, in which an event is
-//!    one entry for all watchers of the stream. When the outbox is full its watchers become victims; nothing waits for
+//! 4. Each stream has a bounded outbox (`crates/watch/src/outbox.rs`) of 128 revisions or slices and 16 MiB, however
+//!    many watchers of the stream get them. When the outbox is full its watchers become victims; nothing waits for
 //!    them, and they resume when draining makes room. A global budget (`crates/watch/src/budget.rs`) covers everything
 //!    queued or being sent: above 128 MiB no new responses are built, and watchers fall behind. The streams of a
 //!    connection may together hold a quarter of what is free, and the last quarter of the budget is for those that hold
@@ -62,8 +64,9 @@
 //! 5. A watcher that is behind (it starts in the past, was a victim, or met a large revision) is served from the store
 //!    (`crates/watch/src/catch_up.rs`). Up to 256 revisions behind, the node's thread does it from memory. Beyond that,
 //!    the `history` thread reads and encodes 1 MiB slices (`crates/watch/src/scan.rs`), one at a time, each for up to
-//!    4,096 watchers at similar positions; those that want the same events share the bytes. If the start revision has
-//!    been compacted, the watcher is cancelled with the compact revision.
+//!    65,536 watchers at similar positions; those that want the same events share the bytes. A slice is one response, whose
+//!    header is its last revision. If the start revision has been compacted, the watcher is cancelled with the
+//!    compact revision.
 //! 6. The stream's task drains the outbox into the connection, sending large events by reference.
 
 #![forbid(unsafe_code)]
@@ -76,6 +79,7 @@ mod hub;
 mod index;
 mod live;
 mod outbox;
+mod retention;
 mod scan;
 
 pub use dolmen_types::Event;

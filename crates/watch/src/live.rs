@@ -161,6 +161,7 @@ impl Hub {
     /// position. None moves back: those that only want later revisions are unchanged.
     pub fn on_restore(&mut self, revision: i64) {
         self.observe_revision(revision);
+        self.retention.on_restore(revision);
         // A partly notified revision is in the snapshot, or will arrive again.
         self.live.in_parts = 0;
         self.live.queue.push_back(Work::Restore(Restore { revision, missed: None, slot: 0 }));
@@ -208,7 +209,7 @@ impl Hub {
             } else {
                 small.at += fan_out.to;
                 self.live.waiting -= fan_out.to;
-                self.notified = self.notified.max(main);
+                self.set_notified(main);
                 *left = left.saturating_sub(1);
             }
             if *left == 0 {
@@ -380,7 +381,7 @@ impl Hub {
     }
 
     fn end(&mut self, main: i64) -> Option<Work> {
-        self.notified = self.notified.max(main);
+        self.set_notified(main);
         if self.live.in_parts <= main {
             self.live.in_parts = 0;
         }
@@ -424,7 +425,7 @@ impl Hub {
         if to < self.watchers.len() {
             return Some(Work::Restore(restore));
         }
-        self.notified = self.notified.max(restore.revision);
+        self.set_notified(restore.revision);
         Some(self.take_held())
     }
 }

@@ -1,4 +1,4 @@
-//! The queue between the hub and one watch stream, bounded in bytes and in number of responses.
+//! The queue between the hub and one watch stream, bounded in bytes and in number of revisions.
 //!
 //! The hub pushes on the node's thread, the stream's own thread drains; neither waits for the other. A response for
 //! several watchers of the stream is queued once, with a list of their ids, and becomes one response for each when it
@@ -59,8 +59,8 @@ impl Frame {
 pub struct Limits {
     /// Total bytes queued. A larger entry with events is accepted if it is the only one.
     pub bytes: usize,
-    /// Number of queued entries with events. A response shared by several watchers is one entry, including all its
-    /// fragments.
+    /// Number of queued responses with events. Consecutive responses with the same header, such as those of one revision
+    /// or one slice of history, count as one, however many watchers they are for.
     pub responses: usize,
 }
 
@@ -165,6 +165,11 @@ impl Shared {
         same && self.events > 0 && self.head == last.head && self.fragment_ends == last.fragment_ends
     }
 
+    /// Whether it counts against [`Limits::responses`] together with the entry before it.
+    fn continues(&self, last: &Self) -> bool {
+        self.events > 0 && last.events > 0 && self.head.revision == last.head.revision
+    }
+
     fn parts(&self) -> usize {
         self.fragment_ends.len().max(1)
     }
@@ -205,8 +210,11 @@ enum Entry {
 }
 
 impl Entry {
-    fn takes(&self, shared: &Shared) -> bool {
-        matches!(self, Self::Shared { shared: last, .. } if shared.joins(last))
+    fn shared(&self) -> Option<&Shared> {
+        match self {
+            Self::Reply(_) => None,
+            Self::Shared { shared, .. } => Some(shared),
+        }
     }
 }
 
@@ -214,7 +222,7 @@ impl Entry {
 struct Queue {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Number of entries with events.
+    /// Number of responses with events, counted as for [`Limits::responses`].
     responses: usize,
     replies: usize,
     /// Number of the stream's requests that the hub has not processed.
@@ -379,16 +387,16 @@ impl Outbox {
         if queue.closed.is_some() {
             return Pushed::Taken { wake: false };
         }
-        let joins = queue.entries.back().is_some_and(|last| last.takes(&shared));
-        let (entries, bytes) = if joins { (0, shared.ids.len() * size_of::<i64>()) } else { (1, shared.weight()) };
+        let joins = queue.last().is_some_and(|last| shared.joins(last));
+        let bytes = if joins { shared.ids.len() * size_of::<i64>() } else { shared.weight() };
         if queue.responses > 0
-            && (queue.responses + entries > self.limits.responses
+            && (queue.responses + queue.counts(&shared) > self.limits.responses
                 || queue.bytes + bytes > queue.limit(self.limits.bytes))
         {
             queue.starved = true;
             return Pushed::Full;
         }
-        if entries > 0 && queue.connection_refuses(bytes) {
+        if !joins && queue.connection_refuses(bytes) {
             return Pushed::Full;
         }
         Pushed::Taken { wake: queue.push(shared) }
@@ -400,6 +408,15 @@ fn reply_weight(frame: &Frame) -> usize {
 }
 
 impl Queue {
+    fn last(&self) -> Option<&Shared> {
+        self.entries.back()?.shared()
+    }
+
+    /// What a new entry adds to `responses`.
+    fn counts(&self, shared: &Shared) -> usize {
+        usize::from(shared.events > 0 && !self.last().is_some_and(|last| shared.continues(last)))
+    }
+
     /// Number of bytes that may be queued now.
     fn limit(&self, own: usize) -> usize {
         self.hub.as_ref().map_or(own, |hub| own.min(hub.budget.spare() / SHARE))
@@ -447,7 +464,7 @@ impl Queue {
             }
             _ => {
                 self.hold(shared.weight());
-                self.responses += usize::from(shared.events > 0);
+                self.responses += self.counts(&shared);
                 let own = shared.weight() - shared.tail.len();
                 let charge = self.hub.as_ref().map(|hub| hub.budget.charge(own));
                 self.entries.push_back(Entry::Shared { shared, taken: 0, charge });
@@ -482,11 +499,17 @@ impl Queue {
         if *taken == all {
             self.bytes -= shared.weight();
             self.sending += shared.weight();
-            self.responses -= usize::from(shared.events > 0);
-            self.entries.pop_front();
+            self.pop_shared();
         }
         self.count_events(-events);
         true
+    }
+
+    /// Removes the first entry, which is no reply. A run of entries counts as a response until its last one is gone.
+    fn pop_shared(&mut self) {
+        let Some(Entry::Shared { shared, .. }) = self.entries.pop_front() else { return };
+        let is_continued = self.entries.front().and_then(Entry::shared).is_some_and(|next| next.continues(&shared));
+        self.responses -= usize::from(shared.events > 0 && !is_continued);
     }
 
     fn count_events(&mut self, more: i64) {

@@ -16,8 +16,6 @@ use crate::budget::Budget;
 use crate::event::{History, HistoryError, PREVIOUS_COST, encode};
 use crate::index::Index;
 
-/// Maximum number of revisions in one response of a replay, as in etcd.
-const MAX_REVISIONS: usize = 1000;
 /// Bytes that each event counts against [`Bounds::read`], in addition to its key and payload.
 const EVENT_COST: usize = 64;
 /// The largest message that gRPC can carry, minus the length of a head.
@@ -74,8 +72,8 @@ pub struct Scan {
     seed: u64,
 }
 
-/// One response for all watchers with the same range and filters (an [`Audience`]).
-#[derive(Debug)]
+/// The events of a slice for all watchers with the same range and filters (an [`Audience`]).
+#[derive(Debug, Default)]
 pub(crate) struct Response {
     bytes: Bytes,
     events: u32,
@@ -102,8 +100,8 @@ impl Response {
 /// A scan's result for all watchers with the same range and filters (an [`Audience`]).
 #[derive(Debug)]
 pub(crate) enum Share {
-    /// `damaged`: the revision after them that needs a damaged record, if any. Nothing after that is included.
-    Responses { responses: Vec<Response>, damaged: Option<i64> },
+    /// `damaged`: the revision after the events that needs a damaged record, if any. Nothing after that is included.
+    Events { response: Response, damaged: Option<i64> },
     /// These watchers' events did not fit into the scan's limits. The watchers do not advance.
     Later,
     /// A single revision exceeds the maximum size of a message.
@@ -119,8 +117,6 @@ pub struct Scanned {
 
 #[derive(Debug)]
 pub(crate) struct Slice {
-    /// The revision that readers saw when it was read.
-    pub current: i64,
     /// The last revision covered.
     pub through: i64,
     /// The results, by audience.
@@ -143,18 +139,22 @@ impl Scan {
         self.members.push(Member { slot, ticket, next, audience });
     }
 
+    /// Number of watchers that were added.
+    pub(crate) fn watchers(&self) -> usize {
+        self.members.len()
+    }
+
     /// Reads and encodes the revisions. May take as long as reading a few MiB from the disk.
     pub fn run(self, source: &dyn History) -> Scanned {
         let Self { from, audiences, members, bounds, budget, seed, .. } = self;
         let mut work = Work::new(&audiences, bounds, source, seed);
         let result = match work.read(from) {
             // The store was compacted in the meantime: the hub will notice which watchers are affected.
-            Err(HistoryError::Compacted { .. }) if from < source.compact_revision() => {
-                Ok(Slice { current: from - 1, through: from - 1, shares: Vec::new(), gave_up: None })
+            Err(HistoryError::Compacted { .. }) if from < source.first_revision() => {
+                Ok(Slice { through: from - 1, shares: Vec::new(), gave_up: None })
             }
             Err(error) => Err(error),
-            Ok((current, through)) => Ok(Slice {
-                current,
+            Ok(through) => Ok(Slice {
                 through,
                 shares: work.buffers.into_iter().map(|buffer| buffer.share(&budget)).collect(),
                 gave_up: work.gave_up,
@@ -167,7 +167,6 @@ impl Scan {
 /// The events collected for one audience.
 #[derive(Default)]
 struct EventBuffer {
-    done: Vec<(Vec<u8>, u32, Vec<Mark>)>,
     bytes: Vec<u8>,
     events: u32,
     marks: Vec<Mark>,
@@ -182,10 +181,6 @@ impl EventBuffer {
         if self.marks.last().is_some_and(|mark| mark.main == main) {
             return;
         }
-        if self.marks.len() == MAX_REVISIONS {
-            let (bytes, marks) = (std::mem::take(&mut self.bytes), std::mem::take(&mut self.marks));
-            self.done.push((bytes, std::mem::take(&mut self.events), marks));
-        }
         self.marks.push(Mark { main, at: self.bytes.len(), before: self.events });
     }
 
@@ -199,15 +194,13 @@ impl EventBuffer {
     }
 
     fn share(self, budget: &Arc<Budget>) -> Share {
-        let Self { mut done, bytes, events, marks, damaged, out } = self;
+        let Self { bytes, events, marks, damaged, out } = self;
         if let Some(out) = out {
             return out;
         }
-        if events > 0 {
-            done.push((bytes, events, marks));
-        }
-        let made = done.into_iter().map(|(bytes, events, marks)| Response { bytes: budget.keep(bytes), events, marks });
-        Share::Responses { responses: made.collect(), damaged }
+        let response =
+            if events > 0 { Response { bytes: budget.keep(bytes), events, marks } } else { Response::default() };
+        Share::Events { response, damaged }
     }
 }
 
@@ -249,8 +242,8 @@ impl<'a> Work<'a> {
         }
     }
 
-    /// Reads from `from` on; returns the revision that readers see, and the last one covered.
-    fn read(&mut self, from: i64) -> Result<(i64, i64), HistoryError> {
+    /// Reads from `from` on; returns the last revision covered.
+    fn read(&mut self, from: i64) -> Result<i64, HistoryError> {
         let source = self.source;
         let current = source.current();
         // The revision being read, and the last complete one before it.
@@ -294,15 +287,15 @@ impl<'a> Work<'a> {
             return Err(error);
         }
         if self.gave_up.is_some() {
-            return Ok((current, from - 1));
+            return Ok(from - 1);
         }
         if cut {
             for buffer in &mut self.buffers {
                 buffer.drop_revision(main);
             }
-            return Ok((current, through));
+            return Ok(through);
         }
-        Ok((current, current))
+        Ok(current)
     }
 
     /// Whether to start no further revision.

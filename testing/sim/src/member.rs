@@ -263,6 +263,8 @@ impl Member {
             slow_apply_nanos: Config::SLOW_APPLY_NANOS,
             progress_notify_nanos: plan.progress_notify,
             watch_near_revisions: plan.watch_near,
+            // A simulated history is small, and only small slices divide it.
+            watch_slice_bytes: [Config::WATCH_SLICE_BYTES, 200, 2000][plan.keys as usize % 3],
             priority_request: true,
             seed: self.epoch << 8 | at as u64,
             incarnation: 1_000_000 + now / MS,

@@ -1,14 +1,16 @@
 //! Simulated watch clients: each follows a range across members and restarts, and checks the events against the
 //! committed history.
 //!
-//! Checked on arrival: order, no duplicates, no gaps, no split revisions, previous values, progress never ahead of
-//! events. Checked at the end: everything has arrived.
+//! Checked on arrival: order, no duplicates, no gaps, no split revisions, previous values, and the term. The header of events
+//! or progress is never ahead of the events and never falls, and a watcher resumes after it. Checked at the end: everything
+//! has arrived.
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use dolmen_node::{Input, ReplyAddress, Request, Submission};
-use dolmen_proto::etcdserverpb::WatchResponse;
+use dolmen_env::Mono;
+use dolmen_node::{Handle, Input, ReplyAddress, Request, Submission};
+use dolmen_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use dolmen_proto::mvccpb::{self, event::EventType};
 use dolmen_types::KeyRange;
 use dolmen_watch::{CreateRequest, Drained, Limits, Outbox, StreamId};
@@ -33,6 +35,8 @@ pub(crate) struct Watcher {
     /// The first revision not received yet; 0: everything after the created reply.
     next: i64,
     created: bool,
+    /// The lowest term that the next header may have: that of a read before the creation, and then that of the last header.
+    term: u64,
     canceling: bool,
     connected: Option<(usize, u64)>,
     stream: StreamId,
@@ -61,6 +65,7 @@ impl World {
             limits,
             next: 0,
             created: false,
+            term: 0,
             canceling: false,
             connected: None,
             stream: StreamId(0),
@@ -99,6 +104,7 @@ impl World {
         let (current, draw) = (self.model.revision(), self.rng.below(10));
         let somewhere = self.rng.below(current as u64 + 1) as i64;
         let soon = current + self.rng.range(1, 20) as i64;
+        let term = self.term_of_reads(node).unwrap_or(0);
         let watcher = &mut self.watchers[at];
         let start_revision = match (watcher.next, draw) {
             (0, 0..=3) => 0,
@@ -109,6 +115,7 @@ impl World {
         watcher.next = start_revision;
         watcher.connected = Some((node, epoch));
         watcher.created = false;
+        watcher.term = term;
         watcher.canceling = false;
         watcher.parts.clear();
         watcher.stream = stream;
@@ -227,7 +234,8 @@ impl World {
     }
 
     fn watched(&mut self, at: usize, node: usize, response: WatchResponse) -> Result<(), String> {
-        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let ResponseHeader { revision, raft_term, .. } = response.header.unwrap_or_default();
+        self.check_term(at, node, raft_term)?;
         let watcher = &mut self.watchers[at];
         let next = watcher.next;
         self.trace.note(self.queue.now, node as u8, "watch response", at as u64, response.events.len() as u64);
@@ -260,16 +268,6 @@ impl World {
         if !watcher.created {
             return Err(format!("watcher {at} heard something before it was created"));
         }
-        if response.events.is_empty() && !response.fragment {
-            for missed in next..=revision {
-                if !self.wanted(at, missed).is_empty() {
-                    return Err(format!("watcher {at} was told of progress to {revision} and has not seen {missed}"));
-                }
-            }
-            let watcher = &mut self.watchers[at];
-            watcher.next = watcher.next.max(revision + 1);
-            return Ok(());
-        }
         let fragment = response.fragment;
         watcher.parts.extend(response.events);
         if fragment {
@@ -278,7 +276,36 @@ impl World {
         let events = std::mem::take(&mut watcher.parts);
         self.stats.watched += events.len() as u64;
         self.stats.learner_events += u64::from(self.is_learner(node)) * events.len() as u64;
-        self.check_events(at, node, &events)
+        self.check_events(at, node, &events)?;
+        self.check_header(at, node, revision)
+    }
+
+    /// The term in the header of a read that a member answers now; `None` if it does not run.
+    fn term_of_reads(&self, node: usize) -> Option<u64> {
+        let shared = self.members[node].running.as_ref()?.node.shared();
+        Some(Handle::new(shared.clone(), || Mono(0)).applied_term().get())
+    }
+
+    fn check_term(&mut self, at: usize, node: usize, term: u64) -> Result<(), String> {
+        let (before, now) = (self.watchers[at].term, self.term_of_reads(node).unwrap_or(term));
+        if !(before..=now).contains(&term) {
+            return Err(format!("watcher {at} on n{node} got term {term} after term {before}; reads report {now}"));
+        }
+        self.watchers[at].term = term;
+        Ok(())
+    }
+
+    /// Checks the header of a complete response with events or progress, and continues after it.
+    fn check_header(&mut self, at: usize, node: usize, revision: i64) -> Result<(), String> {
+        let next = self.watchers[at].next;
+        if revision < next - 1 {
+            return Err(format!("watcher {at} on n{node} got the header {revision} after revision {}", next - 1));
+        }
+        if let Some(missed) = (next..=revision).find(|missed| !self.wanted(at, *missed).is_empty()) {
+            return Err(format!("watcher {at} on n{node} got the header {revision} and has not seen {missed}"));
+        }
+        self.watchers[at].next = revision + 1;
+        Ok(())
     }
 
     fn check_events(&mut self, at: usize, node: usize, events: &[mvccpb::Event]) -> Result<(), String> {

@@ -283,7 +283,7 @@ impl Local {
             cluster_id: status.cluster_id,
             member_id: status.member_id.get(),
             revision: 0,
-            raft_term: status.term.get(),
+            raft_term: self.node().applied_term().get(),
         }
     }
 

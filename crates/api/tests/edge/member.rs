@@ -111,6 +111,7 @@ impl TestMember {
             store_backlog_bytes: dolmen_node::Config::STORE_BACKLOG_BYTES,
             wal_jobs: dolmen_node::Config::WAL_JOBS,
             watch_near_revisions: dolmen_node::Config::WATCH_NEAR_REVISIONS,
+            watch_slice_bytes: dolmen_node::Config::WATCH_SLICE_BYTES,
             priority_request: false,
             seed: 1,
             incarnation: 1,

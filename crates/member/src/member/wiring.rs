@@ -53,6 +53,7 @@ pub fn node_config(config: &Config, identity: &Identity) -> dolmen_node::Config 
         slow_apply_nanos: config.slow_apply.as_nanos() as u64,
         progress_notify_nanos: config.progress_notify.as_nanos() as u64,
         watch_near_revisions: dolmen_node::Config::WATCH_NEAR_REVISIONS,
+        watch_slice_bytes: dolmen_node::Config::WATCH_SLICE_BYTES,
         priority_request: config.gates.on("PriorityRequest"),
         // From a secure source, because it must not be predictable.
         seed: RandomState::new().hash_one(incarnation),
@@ -151,7 +152,7 @@ pub fn api_options(
         node.clone(),
     ) as Arc<dyn dolmen_api::Host>);
     let mut extra_metrics = vec![
-        network_metrics::families(node.status().member_id, transport.stats().clone(), connection_limits),
+        network_metrics::families(node.clone(), transport.stats().clone(), connection_limits),
         agreement::families(node.clone()),
         timeline::families(node.clone()),
         config.gates.family(),

@@ -290,6 +290,13 @@ impl Node {
         self.publish_peers();
     }
 
+    /// Publishes the term for the headers of all responses, so that watches and reads report the same one.
+    pub(super) fn publish_term(&mut self) {
+        let term = self.machine.applied_term();
+        self.cx.shared.set_applied_term(term);
+        self.hub.set_term(term.get());
+    }
+
     pub(super) fn publish_status(&mut self) {
         let status = self.raft_status();
         let knows_all = self.leads() && self.machine.applied_term() == status.term;

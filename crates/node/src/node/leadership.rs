@@ -281,7 +281,6 @@ impl Node {
             lessor.demote();
             self.leases.lost(&mut self.cx, leader);
         }
-        self.hub.set_term(self.raft_status().term.get());
         self.check_transfer();
     }
 
@@ -359,7 +358,8 @@ impl Node {
         true
     }
 
-    /// The voter with the longest log, among those that have been heard from recently and whose logs do not hang.
+    /// The voter with the longest log, among those that have been heard from recently and whose logs do not hang. A higher
+    /// priority goes first, if that voter keeps up.
     pub(super) fn most_caught_up_voter(&self, fits: impl Fn(u64) -> bool) -> Option<MemberId> {
         let others = self.raft.progress().filter(|(id, progress)| {
             *id != self.cx.config.member_id.get()
@@ -369,6 +369,10 @@ impl Node {
                 && !self.reports.is_stalled(*id)
                 && fits(*id)
         });
-        others.max_by_key(|(_, progress)| progress.matched).and_then(|(id, _)| MemberId::new(id))
+        let best = others.max_by_key(|(id, progress)| {
+            let priority = self.reports.of(*id).map_or(0, |report| report.priority);
+            (self.succession.keeps_up(progress.matched).then_some(priority), progress.matched)
+        });
+        best.and_then(|(id, _)| MemberId::new(id))
     }
 }

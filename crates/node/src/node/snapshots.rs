@@ -152,6 +152,8 @@ impl Node {
 
     pub(super) fn installed(&mut self, result: Result<Installed, InstallError>) {
         let Some((message, db)) = self.snapshots.installing.take() else { return };
+        // Otherwise this thread would be the last to hold the old index, which takes long to free.
+        self.history.release();
         let outcome: Result<(), String> = match result {
             Ok(installed) => self.machine.finish_install(installed).map_err(|error: OpenError| error_chain(&error)),
             Err(error) => Err(error_chain(&error)),

@@ -42,6 +42,11 @@ impl Succession {
         self.declines_until = Mono(cx.now.0 + DECLINE_TIMEOUTS * cx.config.election_nanos());
     }
 
+    /// Whether a follower whose log matches up to this index is recent enough to be preferred as the leader.
+    pub(super) fn keeps_up(&self, matched: Index) -> bool {
+        matched >= self.committed
+    }
+
     pub(super) fn declines(&self, now: Mono) -> bool {
         now < self.declines_until
     }
@@ -130,7 +135,7 @@ impl Node {
         let preferred = self.raft.progress().filter(|(id, progress)| {
             self.reports.of(*id).is_some_and(|report| !report.declines && report.priority > config.leader_priority)
                 && progress.state == ProgressState::Replicate
-                && progress.matched >= self.succession.committed
+                && self.succession.keeps_up(progress.matched)
                 && self.could_lead(*id)
                 && reached(*id) >= reached(config.member_id.get())
         });

@@ -104,6 +104,7 @@ impl Node {
             self.finish_stop();
             return;
         }
+        self.history.retain(self.machine.store(), self.hub.first_needed());
         if self.upkeep.prune_at.is_none_or(|at| at <= self.cx.now) {
             let more = self.machine.store_mut().compact_step(PRUNE_BATCH);
             self.upkeep.prune_at = more.then_some(Mono(self.cx.now.0 + PRUNE_INTERVAL));

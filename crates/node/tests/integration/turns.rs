@@ -10,6 +10,7 @@ mod outdated;
 mod replicas;
 mod serving;
 mod slow_disks;
+mod watches;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

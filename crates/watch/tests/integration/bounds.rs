@@ -159,6 +159,66 @@ fn a_revision_of_very_many_events_is_read_from_the_store_once_for_all_who_want_t
 }
 
 #[test]
+fn a_large_revision_is_read_once_however_many_watchers_of_a_stream_want_a_part() {
+    const WATCHERS: u64 = 20_000;
+    let mut store = Store::default();
+    let mut hub = Hub::new(Config::default(), 1);
+    let outbox = open(&mut hub, 0);
+    for at in 0..WATCHERS {
+        hub.create(StreamId(0), CreateRequest::new(KeyRange::Single(format!("k{at}").into())), 1, -1);
+    }
+    read(&mut hub, 0, &outbox);
+    hub.notify(store.commit((0..WATCHERS).map(|at| put(&format!("k{at}"), 10)).collect()));
+    let mut scans = 0;
+    loop {
+        let more = hub.work(&store).expect("readable");
+        match hub.next_scan() {
+            Some(scan) => {
+                scans += 1;
+                hub.scanned(scan.run(&store)).expect("readable");
+            }
+            None if !more => break,
+            None => {}
+        }
+    }
+    assert_eq!((scans, hub.stats().slow_watchers, read(&mut hub, 0, &outbox)), (1, 0, WATCHERS));
+}
+
+#[test]
+fn progress_waits_for_a_revision_that_is_partly_distributed() {
+    let mut store = Store::default();
+    let mut hub = Hub::new(Config::default(), 1);
+    let outboxes: Vec<_> = (0..2 * TURN).map(|stream| open(&mut hub, stream)).collect();
+    for stream in 0..2 * TURN {
+        hub.create(StreamId(stream), single("k"), 1, -1);
+    }
+    hub.notify(store.commit(vec![put("k", 1)]));
+    assert!(hub.work(&store).expect("readable"));
+    (0..2 * TURN).for_each(|stream| hub.progress(StreamId(stream)));
+    settle(&mut hub, &store).expect("readable");
+    for outbox in outboxes {
+        let responses = outbox.drain(usize::MAX).frames.into_iter().map(|frame| common::decode(&frame));
+        let seen: Vec<_> = responses.map(|it| (it.header.unwrap_or_default().revision, it.events.len())).collect();
+        assert_eq!(seen, [(1, 0), (2, 1), (2, 0)], "created, the event, and progress");
+    }
+}
+
+#[test]
+fn nothing_is_retained_from_before_a_restore() {
+    let mut store = Store::default();
+    let mut hub = Hub::new(Config::default(), 1);
+    let _outbox = open(&mut hub, 0);
+    hub.create(StreamId(0), all(), 1, -1);
+    hub.notify(store.commit((0..1000).map(|at| put(&format!("k{at}"), 1000)).collect()));
+    while hub.work(&store).expect("readable") {}
+    assert_eq!(hub.first_needed(), 2);
+    // A shadow skips revisions in this way, and its watchers must then find them compacted.
+    store.commit(vec![put("missed", 1)]);
+    hub.on_restore(store.current);
+    assert_eq!(hub.first_needed(), store.current + 1);
+}
+
+#[test]
 fn watchers_at_nearby_revisions_share_a_slice() {
     const WATCHERS: i64 = 3000;
     let mut store = Store::default();

@@ -1,6 +1,7 @@
 //! Random writes, creates, cancels, slow readers, damaged records, compactions and restores against a client that knows the
 //! true history.
-//! It holds etcd's promises for each watcher: ordered, unique, reliable, atomic, resumable, bookmarkable.
+//! It holds etcd's promises for each watcher: ordered, unique, reliable, atomic, resumable, bookmarkable. And a client may
+//! resume after the header of any events or progress: nothing at or below it comes later, and such headers never fall.
 //!
 //! A failure prints its seed: `WATCH_SEED=42 cargo test -p dolmen-watch --test integration model::`.
 
@@ -29,6 +30,8 @@ struct Watch {
     cursor: usize,
     /// The revision of the last event received.
     last: i64,
+    /// The last header of events or progress; at first, the revision before `start`.
+    header: i64,
     fragmented: bool,
     compacted: bool,
 }
@@ -48,6 +51,15 @@ impl Watch {
             self.cursor += 1;
         }
         None
+    }
+
+    /// Checks the header of a complete response with events or progress.
+    fn check_header(&mut self, revision: i64, store: &Store) {
+        let next = self.expected(store).map_or(i64::MAX, |event| event.rev.main);
+        assert!(next > revision, "header {revision} before event {next}");
+        assert!(revision >= self.header, "header {revision} after header {}", self.header);
+        assert!(revision <= store.current);
+        self.header = revision;
     }
 }
 
@@ -84,8 +96,7 @@ impl Client {
             self.progress += 1;
             for (_, watch) in self.watches.iter_mut().filter(|(other, _)| id == -1 || **other == id) {
                 assert!(!watch.compacted && watch.request.start_revision <= revision);
-                let next = watch.expected(store).map_or(i64::MAX, |event| event.rev.main);
-                assert!(next > revision, "progress {revision} before event {next}");
+                watch.check_header(revision, store);
             }
             return;
         }
@@ -101,9 +112,7 @@ impl Client {
         watch.fragmented = response.fragment;
         assert!(!response.fragment || watch.request.fragment);
         if !response.fragment {
-            let last = watch.last;
-            let next = watch.expected(store).map(|event| event.rev.main);
-            assert_ne!(next, Some(last), "a revision comes whole");
+            watch.check_header(revision, store);
         }
     }
 
@@ -127,7 +136,8 @@ impl Client {
             assert_eq!(response.watch_id, request.watch_id);
         }
         let start = if request.start_revision == 0 { asked_at + 1 } else { request.start_revision };
-        let watch = Watch { request, start, cursor: 0, last: 0, fragmented: false, compacted: false };
+        let watch =
+            Watch { request, start, cursor: 0, last: 0, header: start - 1, fragmented: false, compacted: false };
         assert!(self.watches.insert(response.watch_id, watch).is_none());
     }
 }
@@ -179,6 +189,7 @@ impl World {
             max_request_bytes: 100,
             progress_interval: Duration::from_millis(300),
             near_revisions: *rng.pick(&[0, 3, 100]),
+            slice_bytes: *rng.pick(&[500, 1 << 20]),
             queue_bytes: *rng.pick(&[4_000, 1 << 20, 128 << 20]),
             seed,
         };

@@ -54,6 +54,7 @@ pub fn config(id: u64, founders: u64) -> Config {
         store_backlog_bytes: Config::STORE_BACKLOG_BYTES,
         wal_jobs: Config::WAL_JOBS,
         watch_near_revisions: Config::WATCH_NEAR_REVISIONS,
+        watch_slice_bytes: Config::WATCH_SLICE_BYTES,
         priority_request: false,
         seed: id,
         incarnation: 1,

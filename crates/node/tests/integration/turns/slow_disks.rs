@@ -336,6 +336,26 @@ fn the_highest_priority_leads_unless_it_was_asked_not_to() {
 }
 
 #[test]
+fn a_stopping_leader_hands_over_to_a_low_priority_only_if_the_others_lag() {
+    for (low, is_other_cut_off) in [(0, false), (1, false), (0, true)] {
+        let (mut group, leader, followers) = settled(&|_| {});
+        let (low, other) = (followers[low], followers[1 - low]);
+        group.members.remove(&low);
+        let member = TestNode::with(low, &group.disks[&low], group.now, &|config| config.leader_priority = -1);
+        group.members.insert(low, member);
+        group.cut([0, 0]);
+        group.wait(3);
+        if is_other_cut_off {
+            group.lose = Box::new(move |message| message.to == other && message.r#type == MessageType::MsgApp as i32);
+        }
+        group.put(leader, "k", "v");
+        group.wait(2);
+        group.submit(leader, Request::HandOver);
+        assert_eq!(group.leader(), Some(if is_other_cut_off { low } else { other }));
+    }
+}
+
+#[test]
 fn the_age_of_an_unsynced_write_is_reported_in_seconds() {
     let (mut group, leader, [slow, _]) = settled(&|_| {});
     group.hang(slow);

@@ -1,0 +1,116 @@
+//! What watchers see of compactions and of terms.
+
+use dolmen_proto::etcdserverpb::WatchResponse;
+
+use super::slow_disks::settled;
+use super::*;
+
+/// More events than the hub distributes directly.
+const KEYS: usize = 2000;
+
+fn jobs() -> CreateRequest {
+    CreateRequest { prev_kv: true, ..CreateRequest::new(KeyRange::Range("job/".into(), "job0".into())) }
+}
+
+fn drain(outbox: &Outbox) -> Vec<WatchResponse> {
+    let frames = outbox.drain(usize::MAX).frames;
+    frames.iter().map(|frame| WatchResponse::decode(&[&*frame.head, &frame.tail].concat()[..]).unwrap()).collect()
+}
+
+fn fill(group: &mut Group, leader: u64) {
+    for first in (0..KEYS).step_by(100) {
+        let put = |n| PutRequest { key: format!("job/{n}").into(), value: "done".into(), ..PutRequest::default() };
+        let success = (first..first + 100).map(|n| RequestOp { request: Some(Op::RequestPut(put(n))) }).collect();
+        let txn = Some(TxnRequest { success, ..TxnRequest::default() });
+        group.propose(leader, InternalRaftRequest { txn, ..InternalRaftRequest::default() });
+    }
+}
+
+/// Deletes all keys, writes another and compacts there, without a turn in between. Returns the compact revision.
+fn clean_up(group: &mut Group, leader: u64) -> i64 {
+    let revision = group.handle(leader).revision() + 2;
+    let delete = DeleteRangeRequest { key: "job/".into(), range_end: "job0".into(), prev_kv: false };
+    let put = PutRequest { key: "job/marker".into(), ..PutRequest::default() };
+    let none = InternalRaftRequest::default;
+    for request in [
+        InternalRaftRequest { delete_range: Some(delete), ..none() },
+        InternalRaftRequest { put: Some(put), ..none() },
+        InternalRaftRequest { compaction: Some(CompactionRequest { revision, physical: false }), ..none() },
+    ] {
+        let proposal = group.proposal(leader, request);
+        group.enqueue(leader, proposal);
+    }
+    group.settle();
+    revision
+}
+
+fn pruned(group: &Group, id: u64) -> i64 {
+    group.members[&id].node.machine().store().pruned()
+}
+
+#[test]
+fn a_compaction_spares_a_watcher_that_waits_for_a_large_revision() {
+    for apply_bytes_per_turn in [1 << 10, 1 << 20] {
+        let (mut group, leader, [follower, _]) = settled(&|config| config.apply_bytes_per_turn = apply_bytes_per_turn);
+        fill(&mut group, leader);
+        group.pause();
+        let outboxes = [leader, follower].map(|at| (at, group.watch(at, jobs())));
+        let compact = clean_up(&mut group, leader);
+        group.wait(5);
+        for (at, outbox) in outboxes {
+            let responses = drain(&outbox);
+            assert!(responses.iter().all(|response| !response.canceled));
+            let events: Vec<_> = responses.into_iter().flat_map(|response| response.events).collect();
+            assert_eq!(events.len(), KEYS + 1);
+            assert!(events[..KEYS].iter().all(|event| event.prev_kv.as_ref().is_some_and(|kv| kv.value == "done")));
+            assert_eq!(pruned(&group, at), compact);
+        }
+    }
+}
+
+#[test]
+fn a_watcher_that_is_not_read_delays_pruning_for_ten_seconds() {
+    let (mut group, leader, _) = settled(&|_| {});
+    fill(&mut group, leader);
+    let (stream, outbox) = (StreamId(0), Arc::new(Outbox::new(0, 0, Limits { responses: 1, ..Limits::default() })));
+    group.submit(leader, Request::WatchOpen { stream, outbox: outbox.clone() });
+    group.submit(leader, Request::WatchCreate { stream, create: jobs() });
+    group.put(leader, "job/first", "fills the outbox");
+    let compact = clean_up(&mut group, leader);
+    let start = group.now;
+
+    // Only that watcher is spared.
+    let late = group.watch(leader, CreateRequest { start_revision: compact - 1, ..jobs() });
+    assert_eq!(drain(&late).last().unwrap().compact_revision, compact);
+    while pruned(&group, leader) < compact {
+        assert!(group.now - start < 11_000_000_000);
+        group.tick(&[1, 2, 3]);
+    }
+    assert!(group.now - start > 9_000_000_000);
+    drain(&outbox);
+    group.submit(leader, Request::WatchRoom { stream });
+    assert_eq!(drain(&outbox).last().unwrap().compact_revision, compact);
+}
+
+#[test]
+fn watches_and_reads_report_the_term_of_the_last_applied_entry() {
+    let (mut group, leader, [away, other]) = settled(&|config| config.pre_vote = false);
+    let terms = |group: &mut Group, at| {
+        let created = drain(&group.watch(at, jobs())).remove(0);
+        [created.header.unwrap().raft_term, group.handle(at).applied_term().get()]
+    };
+    // The member misses two elections, after which it has the same leader as before.
+    group.lose = Box::new(move |message| message.to == away || message.from == away);
+    group.submit(leader, Request::MoveLeader { target: id_of(other) });
+    group.submit(other, Request::MoveLeader { target: id_of(leader) });
+    let term = group.handle(leader).status().term.get();
+    group.lose = Box::new(|_| false);
+    group.wait(1);
+    assert_eq!(terms(&mut group, away), [term; 2]);
+
+    // Cut off, it campaigns in terms that the cluster never reaches.
+    group.lose = Box::new(move |message| message.to == away || message.from == away);
+    group.wait(5);
+    assert!(group.handle(away).status().term.get() > term);
+    assert_eq!(terms(&mut group, away), [term; 2]);
+}
