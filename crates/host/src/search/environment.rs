@@ -70,11 +70,11 @@ impl EnvironmentFile {
     }
 }
 
-/// Whether a comment is continued by a backslash, and the next line would otherwise be an assignment.
+/// Whether a comment is continued by a backslash, and the next line is an assignment, or is continued in turn.
 fn may_hide_assignment(comment: &str, after: &str) -> bool {
     let backslashes = comment.chars().rev().take_while(|letter| *letter == '\\').count();
-    let next = after.strip_prefix('\n').and_then(|after| after.lines().next()).unwrap_or_default();
-    backslashes % 2 == 1 && next.contains('=') && !next.trim_start().starts_with(COMMENTS)
+    let next = after.split(LINE_ENDS).nth(1).unwrap_or_default();
+    backslashes % 2 == 1 && next.contains(['=', '\\']) && !next.trim_start().starts_with(COMMENTS)
 }
 
 /// Reads any number of quoted parts, and the rest of the line. `None` if the text ends inside quotes.
