@@ -177,6 +177,61 @@ fn a_restore_takes_the_settings_of_the_local_member() {
 }
 
 #[test]
+fn local_reads_values_of_several_lines_and_writes_nothing_on_uncertain_settings() {
+    let source = Machine::start(1, &[]);
+    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
+    let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
+    let machine = Machine::without_member();
+    machine.write("etc/systemd/system/dolmen.service", UNIT);
+    let unclosed = "DAEMON_ARGS=\"\n  --name=m1\n  --data-dir=/data\n";
+    machine.write("etc/default/dolmen", unclosed);
+    machine.run(&restore).exits(2).names("line 1 of");
+    // The unknown format would end the command before it connects.
+    machine.run("dolmen ctl --local put a b -w none").exits(2).names("line 1 of");
+    machine.write("etc/default/dolmen", "DAEMON_ARGS=--data-dir=/data\nETCD_NAME=%l");
+    machine.run(&restore).exits(2).names("add --name");
+    assert!(!machine.folder.path().join("data").exists() && !machine.folder.path().join("var").exists());
+
+    machine.write("etc/default/dolmen", &format!("{unclosed}\"\n"));
+    machine.run(&restore).ok().names("members are m1=");
+    assert!(machine.folder.path().join("data/member/snap/db").exists());
+}
+
+#[test]
+fn doctor_finds_the_backups_of_a_member_that_has_lost_its_data() {
+    let repository = tempfile::tempdir().expect("a folder");
+    let url = repository.path().to_str().expect("UTF-8");
+    let mut machine = Machine::start(1, &[("ETCD_BACKUP_REPO", url)]);
+    machine.run(&format!("dolmen ctl --local {ROOT} put a b && dolmen backup now {ROOT}")).ok();
+    machine.members.clear();
+    // The repository gets the same path below the machine's root.
+    machine.run(&format!("rm -r m0 && cp -r --parents {url} .")).ok();
+    let report = machine.run("dolmen doctor -w json").exits(1).json();
+    let [summary, command] = ["summary", "command"].map(|field| report["findings"][0][field].as_str().expect("a text"));
+    assert!(summary.contains("empty") && summary.contains(url), "{report}");
+    assert_eq!(machine.run(&format!("{command} -w json")).ok().json()["keys"], 1);
+}
+
+#[test]
+fn doctor_passes_a_member_whose_certificate_is_not_from_the_ca_of_its_clients() {
+    let machine = Machine::start(1, &[]);
+    let other = Machine::without_member();
+    other.write_certificates();
+    let foreign = other.folder.path().display();
+    // The peer certificate remains one from the clients' CA. The running member reloads the other.
+    machine.run("cp member.crt peer.crt && cp member.key peer.key").ok();
+    machine.run("sed -i '/^ETCD_PEER_/s/=member/=peer/' etc/default/dolmen").ok();
+    machine.run(&format!("cp {foreign}/member.crt {foreign}/member.key .")).ok();
+    let report = machine.wait_for_finding(ROOT, "host.certificate", "unknown");
+    let findings = report["findings"].as_array().expect("a list");
+    assert!(findings.iter().all(|finding| finding["area"] != "reach" || finding["status"] != "fail"), "{report}");
+
+    machine.run(&format!("cp {foreign}/ca.crt servers.crt")).ok();
+    let report = machine.wait_for_finding(ROOT, "reach.login", "pass");
+    assert!(!report.to_string().contains("host.certificate"), "{report}");
+}
+
+#[test]
 fn the_flags_of_a_unit_are_checked_before_a_migration() {
     let machine = Machine::start(1, &[]);
     let flags = format!("{ROOT} --migration --flags-from etc/default/dolmen");
