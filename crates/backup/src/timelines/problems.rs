@@ -22,8 +22,9 @@ impl Site {
                 listed()
             )),
             Standing::Replaced | Standing::SetAside | Standing::Empty => Some(format!(
-                "backup timeline conflict: latest does not mean this cluster's timeline {id} ({}), but {}. To get that data, \
-                 restore it. Otherwise give this cluster another --backup-repo, or make it the latest with `{choose}`",
+                "backup timeline conflict: a restore of latest would not use the backups of this cluster, whose timeline \
+                 {id} is {}. It would use timeline {}. If this cluster has lost that data, stop it and restore \
+                 latest. Otherwise give this cluster another --backup-repo, or make it the latest with `{choose}`",
                 own.standing.name(),
                 listed()
             )),

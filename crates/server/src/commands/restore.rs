@@ -315,13 +315,17 @@ fn describe(recovery: &Recovery<'_>, summary: &Summary) -> String {
         0 => String::new(),
         count => format!(", and {} of the archive in {}", humanize::bytes(archived), humanize::count(count, "segment")),
     };
+    let newer = match summary.newer_revisions {
+        0 => "the repository holds no newer revision".to_owned(),
+        count => format!(
+            "the repository also holds {}, which the new cluster will lack",
+            humanize::count(count, "newer revision")
+        ),
+    };
     let purpose = if token.is_practice { ", for practice" } else { "" };
     escape::lines([
         format!("restores revision {} of {of}{purpose}", point.revision),
-        format!(
-            "  it has {keys}, and gives up {} that the repository holds",
-            humanize::count(summary.newer_revisions, "newer revision")
-        ),
+        format!("  it has {keys}; {newer}"),
         format!("  from base {} of {}{behind}", point.base.id, time(point.base.time_ms)),
         format!(
             "  the new cluster begins at revision {}; the highest in the repository is {newest_revision}",
