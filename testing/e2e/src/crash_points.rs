@@ -14,11 +14,11 @@ use self::operations::{OPERATIONS, Operation, Recovery};
 use self::site::Site;
 use self::strace::Point;
 use crate::draw::{Draw, rank};
-use crate::hostile::World;
 use crate::options;
 use crate::run::{self, Result};
 use crate::runner::{self, Test};
 use crate::settings;
+use crate::world::World;
 
 /// How many points of an operation the quick form tries.
 const QUICK_KILLS: usize = 2;
@@ -53,6 +53,9 @@ fn settings_of(operation: &Operation) -> Vec<Setting> {
 fn explore(world: &World, operation: &Operation) -> Result<String> {
     if !strace::works() {
         return runner::skip("strace is missing, or may not trace");
+    }
+    if world.setup.setting.has(Value::Tenant) {
+        return runner::skip("only root may do these operations");
     }
     let sample = Draw::of_sample();
     let most_kills = sample.count.map(usize::from).or(options::QUICK.is_set().then_some(QUICK_KILLS));

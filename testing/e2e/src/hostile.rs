@@ -32,13 +32,11 @@ mod snapshot_space;
 mod untrusted_peers;
 mod wiped;
 
-use std::path::PathBuf;
-use std::process::Command;
+pub use dolmen_harness::world::World;
 
 use crate::options;
-use crate::run::{self, Result, Scratch};
+use crate::run::Result;
 use crate::runner::Test;
-use crate::settings::Setup;
 
 /// A scenario under adverse conditions.
 pub struct Scenario {
@@ -108,53 +106,11 @@ const ALONE: &[Scenario] = &[
     disk_quorum::CUT_UNDER_EARLIER,
 ];
 
-/// The environment of a scenario.
-pub struct World {
-    /// The server, named `etcd`.
-    pub server: PathBuf,
-    pub etcdctl: PathBuf,
-    pub etcdutl: PathBuf,
-    pub quick: bool,
-    /// The folder of the scenario, which also knows the processes to kill at the end.
-    pub scratch: Scratch,
-    /// The setting, for the clusters of [`World::prepare`] and [`World::start`].
-    pub setup: Setup,
-}
-
-impl World {
-    /// Makes a folder with copies of the server.
-    pub fn new(server: &std::path::Path, name: &str, quick: bool) -> Result<Self> {
-        let scratch = Scratch::new(&format!("hostile-{name}"))?;
-        let bin = scratch.dir.join("bin");
-        run::make_dir(&bin)?;
-        let place = |name: &str| {
-            let at = bin.join(name);
-            run::place(server, &at).map(|()| at)
-        };
-        let (server, etcdctl, etcdutl) = (place("etcd")?, place("etcdctl")?, place("etcdutl")?);
-        Ok(Self { server, etcdctl, etcdutl, quick, scratch, setup: Setup::default() })
-    }
-
-    /// Runs `etcdctl` with the given endpoints, and returns its output.
-    pub fn ctl(&self, endpoints: &str, arguments: &[&str]) -> Result<String> {
-        let mut command = Command::new(&self.etcdctl);
-        command.arg(format!("--endpoints={endpoints}")).args(self.connection()).args(arguments);
-        Ok(run::text(&mut command)?.trim_end().to_owned())
-    }
-
-    /// The current revision, which depends on the past of the setting.
-    pub fn revision(&self, endpoints: &str) -> Result<String> {
-        let header = self.ctl(endpoints, &["get", "none", "--write-out=fields"])?;
-        let revision = header.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
-        revision.map(str::to_owned).ok_or_else(|| format!("no revision in {header}"))
-    }
-}
-
 pub fn tests() -> impl Iterator<Item = Test> {
     SCENARIOS.iter().chain(ALONE).map(|scenario| {
         let test = Test::measuring(format!("hostile::{}", scenario.name), |server| {
             println!("{}", scenario.threshold);
-            (scenario.run)(&World::new(server, scenario.name, options::QUICK.is_set())?)
+            (scenario.run)(&World::new(server, &format!("hostile-{}", scenario.name), options::QUICK.is_set())?)
         });
         test.in_ci_if(scenario.quick).alone_if(runs_alone(scenario.name))
     })

@@ -47,7 +47,7 @@ mod upgrade;
 
 use std::process::ExitCode;
 
-use dolmen_harness::{builds, control_plane, draw, go, member, namespaces, options, run, wait};
+use dolmen_harness::{builds, control_plane, draw, go, member, namespaces, options, run, wait, world};
 
 use self::runner::Test;
 

@@ -15,10 +15,10 @@ mod versions;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::hostile::World;
 use crate::run::{Result, Scratch};
 use crate::runner::{self, Test};
 use crate::upgrade;
+use crate::world::World;
 
 /// How long anything may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);

@@ -1,31 +1,29 @@
 //! The suite `settings`: runs scenarios of the other suites in drawn [settings](Setting).
 //!
-//! [`scenarios`] lists them, each with the values that it cannot take. They get their clusters from [`setup`].
+//! [`scenarios`] lists them, each with the values that it cannot take. They get their clusters from a [`World`].
 
-mod http;
 mod limits;
-mod past;
+mod prefix;
 mod scenarios;
-mod setup;
 
 use dolmen_harness::setting::{Setting, Value};
 
 pub use self::limits::{Limit, Limits, ONLY_ETCD, SECURED};
-pub use self::past::PAST_KEYS;
 use self::scenarios::{SCENARIOS, Scenario};
-pub use self::setup::{PASSWORD, Setup};
 use crate::go::GoBinary;
-use crate::hostile::{self, World};
 use crate::run::Result;
 use crate::runner::{self, Test};
-use crate::{doctor, options, upgrade};
+use crate::world::World;
+pub use crate::world::{PASSWORD, PAST_KEYS};
+use crate::{doctor, hostile, options, upgrade};
 
 pub fn tests() -> impl Iterator<Item = Test> {
     SCENARIOS.iter().flat_map(|scenario| {
         let name = scenario.name;
         let is_alone = name.strip_prefix("doctor-").map_or_else(|| hostile::runs_alone(name), doctor::runs_alone);
         settings_of(scenario).into_iter().map(move |setting| {
-            test("settings", name, &scenario.cannot, setting, scenario.run).in_ci_if(scenario.quick).alone_if(is_alone)
+            let test = test("settings", name, &scenario.cannot, setting, scenario.run);
+            test.in_ci_if(scenario.ci_setting.is_some()).alone_if(is_alone)
         })
     })
 }
@@ -36,10 +34,12 @@ fn settings_of(scenario: &Scenario) -> Vec<Setting> {
         // Building the previous release takes longer than all quick scenarios.
         excluded.push(Value::Upgraded);
     }
-    match options::SETTING.get() {
-        Some(setting) => vec![setting],
-        None if options::PAIRS.is_set() => Setting::cover(options::seed(), scenario.name, &excluded),
-        None => vec![Setting::draw(options::seed(), scenario.name, &excluded)],
+    let of_ci = scenario.ci_setting.filter(|_| options::QUICK.is_set() && !options::SEED.is_set());
+    match (options::SETTING.get(), of_ci) {
+        (Some(setting), _) => vec![setting],
+        _ if options::PAIRS.is_set() => Setting::cover(options::seed(), scenario.name, &excluded),
+        (None, Some(text)) => vec![text.parse().expect("the table has valid settings")],
+        (None, None) => vec![Setting::draw(options::seed(), scenario.name, &excluded)],
     }
 }
 
@@ -63,6 +63,6 @@ pub fn test(
         println!("to repeat: cargo xtask scenarios {suite}::{name} --setting {setting}");
         let etcd = options::ETCD.get().map_or_else(|| GoBinary::Etcd36.build(), Ok)?;
         let previous = setting.has(Value::Upgraded).then(upgrade::previous_server).transpose()?;
-        run(&World::in_setting(server, name, setting, &etcd, previous.as_deref())?)
+        run(&World::in_setting(server, &format!("{suite}-{name}"), setting, &etcd, previous.as_deref())?)
     })
 }

@@ -10,16 +10,17 @@ mod members;
 mod rollback;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use dolmen_harness::process::{Process, READY};
+use dolmen_harness::setting::Setting;
 use serde_json::Value;
 
 use crate::go::GoBinary;
 use crate::member::Cluster;
-use crate::run::{self, Result, Scratch};
+use crate::run::Result;
 use crate::runner::{self, Test};
+use crate::world::World;
 use crate::{control_plane, import, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -93,13 +94,16 @@ pub fn tests() -> impl Iterator<Item = Test> {
             {
                 return runner::skip(&why);
             }
-            let scratch = Scratch::new("shadow")?;
-            let world = World { server: server.to_owned(), etcd: etcd()?, dir: scratch.dir.join(name) };
-            run::make_dir(&world.dir)?;
-            scenario(&world)
+            scenario(&World::in_setting(server, "shadow", Setting::default(), &etcd()?, None)?)
         });
         test.in_ci_if(is_in_ci).alone_if(MEASURING.iter().any(|word| name.contains(word)))
     })
+}
+
+/// Runs the scenario `name` in a world that the caller has made, with that world's release of etcd.
+pub fn run_one(name: &str, world: &World) -> Result<String> {
+    let (.., scenario) = SCENARIOS.iter().find(|row| row.0 == name).ok_or_else(|| format!("no scenario {name}"))?;
+    scenario(world).map(|()| "all its steps".to_owned())
 }
 
 fn ensure(holds: bool, otherwise: impl ToString) -> Result {
@@ -118,55 +122,14 @@ fn refused(outcome: Result<String>, part: &str) -> Result {
     }
 }
 
-/// The programs and the directory of a scenario.
-struct World {
-    server: PathBuf,
-    etcd: PathBuf,
-    dir: PathBuf,
+/// Runs `dolmen ctl`, with timeouts for a busy machine. `endpoints` may be followed by flags.
+fn run_ctl(world: &World, endpoints: &str, line: &str) -> Result<String> {
+    world.text(&format!("ctl --dial-timeout=30s --command-timeout=30s --endpoints={endpoints} {line}"))
 }
 
-impl World {
-    /// `dolmen` in the scenario's directory. `line` is split at blanks.
-    fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(&self.server);
-        command.args(line.split_whitespace()).current_dir(&self.dir);
-        // A scenario that has this folder keeps the machine's files there.
-        if self.dir.join("host").is_dir() {
-            command.env("DOLMEN_HOST_ROOT", "host");
-        }
-        command
-    }
-
-    fn dolmen(&self, line: &str) -> Result<String> {
-        run::text(&mut self.command(line))
-    }
-
-    fn ctl(&self, endpoints: &str, line: &str) -> Result<String> {
-        self.dolmen(&format!("ctl --dial-timeout=30s --command-timeout=30s --endpoints={endpoints} {line}"))
-    }
-
-    /// The JSON that a command prints, whatever its exit code.
-    fn json(&self, line: &str) -> Result<Value> {
-        let output = run::output(self.command(line).arg("-wjson"))?;
-        serde_json::from_slice(&output.stdout).map_err(|_| String::from_utf8_lossy(&output.stderr).into_owned())
-    }
-
-    fn etcd(&self, members: usize, flags: &[&str]) -> Result<Cluster> {
-        Cluster::start(&self.etcd, members, &self.dir, flags)
-    }
-
-    /// A shadow of `etcd` with its data in `dolmen-shadow`. It is not started.
-    fn shadow(&self, etcd: &Cluster, server_flags: &str) -> Shadow<'_> {
-        let [client, peer] = dolmen_harness::ports::free().map(|address| address.to_string());
-        let flags = format!("--endpoints={} --peer-url=http://{peer} --compare-interval=100ms", etcd.endpoints());
-        let line = format!("shadow {flags} -- --listen-client-urls=http://{client} {server_flags}");
-        Shadow { world: self, line, client, peer }
-    }
-
-    fn has_members(&self, etcd: &Cluster, count: usize) -> Result {
-        let list = self.ctl(&etcd.endpoints(), "member list")?;
-        ensure(list.lines().count() == count, format!("expected {count} members: {list}"))
-    }
+fn has_members(world: &World, etcd: &Cluster, count: usize) -> Result {
+    let list = run_ctl(world, &etcd.endpoints(), "member list")?;
+    ensure(list.lines().count() == count, format!("expected {count} members: {list}"))
 }
 
 struct Shadow<'w> {
@@ -176,9 +139,18 @@ struct Shadow<'w> {
     peer: String,
 }
 
-impl Shadow<'_> {
+impl<'w> Shadow<'w> {
+    /// A shadow that joins `etcd`, with its data in `dolmen-shadow`. It is not started.
+    fn learner(world: &'w World, etcd: &Cluster, server_flags: &str) -> Self {
+        let [client, peer] = dolmen_harness::ports::free().map(|address| address.to_string());
+        let endpoints = world.route(&etcd.endpoints());
+        let flags = format!("--endpoints={endpoints} --peer-url=http://{peer} --compare-interval=100ms");
+        let line = format!("shadow {flags} -- --listen-client-urls=http://{client} {server_flags}");
+        Self { world, line, client, peer }
+    }
+
     fn spawn(&self) -> Result<Process> {
-        Process::spawn(&mut self.world.command(&self.line), &self.world.dir.join("shadow.log"))
+        Process::spawn(&mut self.world.command(&self.line), &self.world.dir().join("shadow.log"))
     }
 
     fn start(&self) -> Result<Process> {
@@ -188,7 +160,7 @@ impl Shadow<'_> {
     }
 
     fn ctl(&self, line: &str) -> Result<String> {
-        self.world.ctl(&self.client, line)
+        run_ctl(self.world, &self.client, line)
     }
 
     fn report_when(&self, holds: impl Fn(&Value) -> bool) -> Result<Value> {

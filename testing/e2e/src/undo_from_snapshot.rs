@@ -14,12 +14,11 @@ use dolmen_harness::setting::Setting;
 use serde_json::{Value, json};
 
 use crate::go::GoBinary;
-use crate::hostile::World;
 use crate::import;
 use crate::member::Cluster;
 use crate::run::{self, Result};
 use crate::runner::Test;
-use crate::settings::PAST_KEYS;
+use crate::world::{PAST_KEYS, World};
 
 /// They share a cluster of three members, and later ones use what earlier ones have left.
 const IN_ORDER: [fn(&mut Etcd) -> Result; 7] =
@@ -102,8 +101,7 @@ impl<'a> Etcd<'a> {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(self.world.dolmen());
-        command.current_dir(&self.world.scratch.dir).args(["ctl", "--endpoints", self.cluster.client(0)]);
+        let mut command = self.world.command(&format!("ctl --endpoints {}", self.world.entry(&self.cluster)));
         command.args(self.world.connection()).args(line.split(' '));
         command
     }

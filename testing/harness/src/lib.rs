@@ -2,6 +2,9 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `world` | the fixture of a test: its folder, its clusters in a setting, and the tools that call them |
+//! | `certificates` | a certificate authority for members and clients |
+//! | [`outcome`] | how a tool has ended, with assertions on that |
 //! | [`process`] | one server process: its log, readiness, signals and exit |
 //! | [`member`] | a cluster of Dolmen or etcd members on loopback |
 //! | [`control_plane`] | Kubernetes' API server and controllers on such a cluster |
@@ -15,6 +18,8 @@
 //! | [`setting`] | draws how a cluster is set up, and what it has been through |
 //! | [`go`] | builds etcd, its tools and the Go test programs |
 //! | [`run`] | runs programs to their end, counts results, and provides temporary folders |
+//!
+//! The first two need the feature `world`.
 
 #![forbid(unsafe_code)]
 // Tests need real clocks, files and processes; the ban protects the core.
@@ -22,6 +27,8 @@
 
 pub mod balancer;
 pub mod builds;
+#[cfg(feature = "world")]
+pub mod certificates;
 pub mod control_plane;
 pub mod draw;
 pub mod go;
@@ -29,8 +36,11 @@ pub mod member;
 pub mod namespaces;
 pub mod netns;
 pub mod options;
+pub mod outcome;
 pub mod ports;
 pub mod process;
 pub mod run;
 pub mod setting;
 pub mod wait;
+#[cfg(feature = "world")]
+pub mod world;

@@ -277,6 +277,14 @@ impl Cluster {
         let _killed_on_drop = process.stop(STOP_TIMEOUT);
     }
 
+    /// Stops one member with SIGTERM, if it runs.
+    ///
+    /// # Errors
+    /// It takes longer than a member may take to get ready.
+    pub fn terminate(&mut self, member: usize) -> Result {
+        self.members[member].process.take().map_or(Ok(()), |mut process| process.stop(self.timeout).map(drop))
+    }
+
     /// Client addresses, separated by commas, as the tools expect them.
     pub fn endpoints(&self) -> String {
         self.members.iter().map(|member| member.client.as_str()).collect::<Vec<_>>().join(",")

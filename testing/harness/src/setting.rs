@@ -1,8 +1,9 @@
-//! The setting of a scenario: how an operator has set the cluster up, and what it has been through.
+//! The setting of a scenario: how an operator has set the cluster up, what it has been through, and who calls it how.
 //!
-//! A setting has one value of each dimension. It prints as `tls,user,mount,migrated,aged`, and is parsed from that.
+//! A setting has one value of each dimension. It prints as `tls,user,mount,migrated,aged,direct,admin`, and is parsed
+//! from that.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
 
@@ -10,9 +11,9 @@ use crate::draw::rank;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Value {
-    /// Neither TLS nor users.
+    /// No TLS, and no users unless the caller is a tenant.
     Plain,
-    /// Mutual TLS for clients and peers, and users. The tools have the certificate of the user root.
+    /// Mutual TLS for clients and peers, and users. The tools have the certificate of their user.
     Tls,
     /// The same, but the tools have the members' certificate, and log in with a password.
     Password,
@@ -40,15 +41,27 @@ pub enum Value {
     New,
     /// It has been through writes, compactions, snapshots, a change of members and a crash.
     Aged,
+    /// Commands get the members' own addresses.
+    Direct,
+    /// Commands get the address of a TCP balancer, and cannot reach the URLs that the members advertise.
+    Balancer,
+    /// The same, with a port that is forwarded to one member.
+    Forwarded,
+    /// The caller is the user root, or anybody if there are no users.
+    Admin,
+    /// The caller is a user with one prefix. Without TLS, all users log in with a password.
+    Tenant,
 }
 
 /// The first value of each is the default.
-const DIMENSIONS: [&[Value]; 5] = [
+const DIMENSIONS: [&[Value]; 7] = [
     &[Value::Plain, Value::Tls, Value::Password],
     &[Value::Root, Value::User],
     &[Value::Inside, Value::Flag, Value::Mount, Value::Link],
     &[Value::Founded, Value::Migrated, Value::Restored, Value::Upgraded],
     &[Value::New, Value::Aged],
+    &[Value::Direct, Value::Balancer, Value::Forwarded],
+    &[Value::Admin, Value::Tenant],
 ];
 
 impl fmt::Display for Value {
@@ -72,21 +85,23 @@ impl Setting {
     /// # Panics
     /// All values of a dimension are excluded.
     pub fn draw(seed: u64, scenario: &str, excluded: &[Value]) -> Self {
-        shuffled(seed, scenario, excluded)[0]
+        Self(shuffled(seed, scenario, excluded).map(|values| values[0]))
     }
 
     /// A few settings that together have every pair of values that are not `excluded`.
     pub fn cover(seed: u64, scenario: &str, excluded: &[Value]) -> Vec<Self> {
-        let candidates = shuffled(seed, scenario, excluded);
-        let mut missing: BTreeSet<_> = candidates.iter().flat_map(|setting| setting.pairs()).collect();
+        let mut dimensions = shuffled(seed, scenario, excluded);
+        // Each pair of the two largest dimensions needs a setting of its own, and most other pairs fit into those.
+        dimensions.sort_by_key(|values| Reverse(values.len()));
+        let mut missing = pairs(&dimensions);
         let mut chosen = Vec::new();
-        while !missing.is_empty() {
-            let gain = |setting: &&Self| setting.pairs().filter(|pair| missing.contains(pair)).count();
-            let best = *candidates.iter().max_by_key(gain).expect("a candidate has each missing pair");
-            for pair in best.pairs() {
-                missing.remove(&pair);
+        while let Some(&(first, second)) = missing.first() {
+            let mut values = vec![first, second];
+            for dimension in dimensions.iter().filter(|known| !known.contains(&first) && !known.contains(&second)) {
+                values.push(most_needed(dimension, &values, &missing));
             }
-            chosen.push(best);
+            missing.retain(|(first, second)| !values.contains(first) || !values.contains(second));
+            chosen.push(values.into_iter().fold(Self::default(), Self::with));
         }
         chosen
     }
@@ -106,25 +121,44 @@ impl Setting {
         !self.has(Value::Plain)
     }
 
+    /// Whether authentication is on.
+    pub fn has_users(self) -> bool {
+        self.is_secured() || self.has(Value::Tenant)
+    }
+
     /// Whether it changes the user, or mounts a volume.
     pub fn needs_root(self) -> bool {
         self.has(Value::User) || !self.has(Value::Inside)
     }
-
-    fn pairs(self) -> impl Iterator<Item = (Value, Value)> {
-        (0..self.0.len()).flat_map(move |second| (0..second).map(move |first| (self.0[first], self.0[second])))
-    }
 }
 
-/// All settings without an excluded value, in the order of a seed.
-fn shuffled(seed: u64, scenario: &str, excluded: &[Value]) -> Vec<Setting> {
-    let mut settings = vec![Setting::default()];
-    for values in DIMENSIONS {
-        let allowed = values.iter().filter(|value| !excluded.contains(value));
-        settings = allowed.flat_map(|value| settings.iter().map(|setting| setting.with(*value))).collect();
+/// The values of each dimension that are not excluded, in the order of a seed.
+fn shuffled(seed: u64, scenario: &str, excluded: &[Value]) -> [Vec<Value>; DIMENSIONS.len()] {
+    DIMENSIONS.map(|values| {
+        let mut allowed: Vec<Value> = values.iter().copied().filter(|value| !excluded.contains(value)).collect();
+        allowed.sort_by_cached_key(|value| rank(seed, &format!("{scenario} {value}")));
+        allowed
+    })
+}
+
+/// All pairs of values from two dimensions, beginning with those of the first two.
+fn pairs(dimensions: &[Vec<Value>]) -> Vec<(Value, Value)> {
+    let mut pairs = Vec::new();
+    for (at, dimension) in dimensions.iter().enumerate() {
+        for first in dimensions[..at].concat() {
+            pairs.extend(dimension.iter().map(|second| (first, *second)));
+        }
     }
-    settings.sort_by_cached_key(|setting| rank(seed, &format!("{scenario} {setting}")));
-    settings
+    pairs
+}
+
+/// The value of a dimension that makes the most `missing` pairs with the `chosen` values, or else has the most.
+fn most_needed(dimension: &[Value], chosen: &[Value], missing: &[(Value, Value)]) -> Value {
+    let need = |value: &Value| {
+        let own = missing.iter().filter(|(first, second)| first == value || second == value);
+        (own.clone().filter(|(first, second)| chosen.contains(first) || chosen.contains(second)).count(), own.count())
+    };
+    dimension.iter().copied().max_by_key(need).expect("a value of each dimension is allowed")
 }
 
 impl fmt::Display for Setting {
@@ -157,17 +191,22 @@ fn choices() -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
     fn every_setting_is_parsed_from_its_text() {
-        let all = shuffled(0, "", &[]);
-        assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 3 * 2 * 4 * 4 * 2);
+        let mut all = BTreeSet::from([Setting::default()]);
+        for value in DIMENSIONS.concat() {
+            all.extend(all.clone().into_iter().map(|setting| setting.with(value)));
+        }
+        assert_eq!(all.len(), 3 * 2 * 4 * 4 * 2 * 3 * 2);
         for setting in all {
             assert_eq!(setting.to_string().parse(), Ok(setting));
         }
         let partial = "aged,tls".parse::<Setting>().map(|setting| setting.to_string());
-        assert_eq!(partial.as_deref(), Ok("tls,root,inside,founded,aged"));
+        assert_eq!(partial.as_deref(), Ok("tls,root,inside,founded,aged,direct,admin"));
         assert!("tls,plain".parse::<Setting>().is_err());
         assert!("ssl".parse::<Setting>().is_err());
     }

@@ -14,11 +14,11 @@ use serde_json::json;
 
 use super::operations::{Operation, Others, Victim};
 use super::strace::{self, Point};
-use crate::hostile::World;
 use crate::member::Cluster;
 use crate::recovery::client::{items, number, text};
 use crate::run::{self, Result};
 use crate::wait;
+use crate::world::World;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// etcd waits for an election at each start, even alone.

@@ -82,7 +82,8 @@ fn three(world: &World) -> Result<(Duration, Duration)> {
     damage_footer(&cluster)?;
     std::thread::sleep(Duration::from_secs(2));
 
-    let hashes = world.ctl(&cluster.endpoints(), &["endpoint", "hashkv"])?;
+    let hash = |member| world.ctl(cluster.client(member), &["endpoint", "hashkv"]);
+    let hashes = (0..3).map(hash).collect::<Result<Vec<_>>>()?.join("\n");
     let mut hashes: Vec<&str> = hashes.lines().filter_map(|line| line.split(", ").nth(1)).collect();
     hashes.dedup();
     if hashes.len() != 1 {
@@ -175,7 +176,7 @@ fn seal(world: &World, cluster: &Cluster, members: usize) -> Result {
         world.ctl(client, &["put", key, &value(key)])?;
     }
     compact(world, client)?;
-    world.ctl(&cluster.endpoints(), &["defrag"])?;
+    cluster.endpoints().split(',').try_for_each(|member| world.ctl(member, &["defrag"]).map(drop))?;
     for member in 0..members {
         let begin = Instant::now();
         while holder(&cluster.data(member).join("member/store"), &value("b")).is_err() {

@@ -9,6 +9,7 @@ use super::{Scenario, World};
 use crate::go::GoBinary;
 use crate::member::Cluster;
 use crate::run::Result;
+use crate::world::TENANT_KEYS;
 
 const THRESHOLD: &str =
     "1 -> 3 -> 1 under writes: learners promoted, one removed while away and replaced, no acknowledged put lost";
@@ -53,7 +54,7 @@ fn run(world: &World, first: Option<PathBuf>, second: Option<PathBuf>) -> Result
             while !stop.load(Ordering::Relaxed) {
                 let next = written.load(Ordering::Relaxed);
                 // A failed put may have been applied; it is repeated.
-                if world.ctl(&endpoints, &["put", &format!("k{next:05}"), "v"]).is_ok() {
+                if world.ctl_as_caller(&endpoints, &["put", &format!("{TENANT_KEYS}{next:05}"), "v"]).is_ok() {
                     written.store(next + 1, Ordering::Relaxed);
                 }
             }
@@ -64,7 +65,7 @@ fn run(world: &World, first: Option<PathBuf>, second: Option<PathBuf>) -> Result
     });
     changed?;
     let written = written.into_inner();
-    let found = world.ctl(growing.cluster.client(2), &["get", "k", "--prefix", "--keys-only"])?;
+    let found = world.ctl_as_caller(growing.cluster.client(2), &["get", TENANT_KEYS, "--prefix", "--keys-only"])?;
     let found = found.lines().filter(|line| !line.is_empty()).count();
     // The last put may have been applied without an acknowledgement.
     if found < written { Err(format!("{found} of {written} puts are there")) } else { Ok(format!("{written} puts")) }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Scenario, World};
 use crate::run::Result;
+use crate::world::TENANT_KEYS;
 
 /// Recovery from an exceeded quota.
 pub const SCENARIO: Scenario = Scenario {
@@ -21,7 +22,8 @@ const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 fn run(world: &World) -> Result<String> {
     let cluster = world.start(3, "m", &["--quota-backend-bytes=4000000"])?;
     let (all, value) = (cluster.endpoints(), "v".repeat(VALUE_BYTES));
-    let refused = (0..100).find_map(|key| world.ctl(&all, &["put", &format!("k{key:02}"), &value]).err());
+    let key = |number: usize| format!("{TENANT_KEYS}{number:02}");
+    let refused = (0..100).find_map(|number| world.ctl_as_caller(&all, &["put", &key(number), &value]).err());
     match refused {
         Some(why) if why.contains(NO_SPACE) => {}
         other => return Err(format!("more than twice the quota was put: {other:?}")),
@@ -30,13 +32,13 @@ fn run(world: &World) -> Result<String> {
     if !raised.contains("alarm:NOSPACE") {
         return Err(format!("no alarm after that: {raised:?}"));
     }
-    world.ctl(&all, &["get", "k00"])?;
+    world.ctl_as_caller(&all, &["get", &key(0)])?;
     let begin = Instant::now();
-    world.ctl(&all, &["del", "k", "--prefix"])?;
+    world.ctl_as_caller(&all, &["del", TENANT_KEYS, "--prefix"])?;
     let status = world.ctl(cluster.client(0), &["endpoint", "status", "--write-out=fields"])?;
     let revision = status.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).ok_or("no revision")?;
     world.ctl(&all, &["compaction", revision])?;
-    while world.ctl(&all, &["put", "again", "v"]).is_err() {
+    while world.ctl_as_caller(&all, &["put", &key(0), "v"]).is_err() {
         if begin.elapsed() > THRESHOLD {
             return Err(format!("still refused after {THRESHOLD:?}: {}", world.ctl(&all, &["alarm", "list"])?));
         }

@@ -3,6 +3,7 @@
 
 use super::{Scenario, World};
 use crate::run::Result;
+use crate::world::TENANT_KEYS;
 
 /// `--force-new-cluster` with and without a quorum.
 pub const SCENARIO: Scenario = Scenario {
@@ -16,12 +17,13 @@ const KEYS: usize = 50;
 
 fn run(world: &World) -> Result<String> {
     let mut cluster = world.start(3, "cluster", &["--log-level=warn"])?;
+    let [prefix, leased, after] = ["k", "leased", "after"].map(|name| format!("{TENANT_KEYS}{name}"));
     for key in 0..KEYS {
-        world.ctl(cluster.client(0), &["put", &format!("k{key:02}"), "v"])?;
+        world.ctl_as_caller(cluster.client(0), &["put", &format!("{prefix}{key:02}"), "v"])?;
     }
-    let granted = world.ctl(cluster.client(0), &["lease", "grant", "10000"])?;
+    let granted = world.ctl_as_caller(cluster.client(0), &["lease", "grant", "10000"])?;
     let lease = granted.split(' ').nth(1).ok_or(format!("no lease: {granted}"))?.to_owned();
-    world.ctl(cluster.client(0), &["put", "leased", "v", &format!("--lease={lease}")])?;
+    world.ctl_as_caller(cluster.client(0), &["put", &leased, "v", &format!("--lease={lease}")])?;
     world.ctl(cluster.client(0), &["user", "add", "somebody", "--no-password"])?;
 
     // The flag must be refused while the others are running, because it would create a second cluster.
@@ -38,14 +40,17 @@ fn run(world: &World) -> Result<String> {
     cluster.spawn_one(0)?;
     cluster.wait_one(0)?;
     let alone = cluster.client(0).to_owned();
-    let expect = |what: &[&str], words: &str| match world.ctl(&alone, what)? {
+    let expect = |what: &[&str], words: &str| match world.ctl_as_caller(&alone, what)? {
         said if said.contains(words) => Ok(()),
         said => Err(format!("{what:?} does not say {words:?}: {said}")),
     };
-    expect(&["get", "k", "--prefix", "--count-only", "--write-out=fields"], &format!("\"Count\" : {KEYS}"))?;
+    expect(&["get", &prefix, "--prefix", "--count-only", "--write-out=fields"], &format!("\"Count\" : {KEYS}"))?;
     expect(&["lease", "timetolive", &lease, "--keys"], "leased")?;
-    expect(&["user", "list"], "somebody")?;
-    expect(&["put", "after", "v"], "OK")?;
+    let users = world.ctl(&alone, &["user", "list"])?;
+    if !users.contains("somebody") {
+        return Err(format!("a user is lost: {users}"));
+    }
+    expect(&["put", &after, "v"], "OK")?;
     let members = world.ctl(&alone, &["member", "list"])?;
     if members.lines().count() != 1 {
         return Err(format!("it is not alone: {members}"));
@@ -71,6 +76,6 @@ fn run(world: &World) -> Result<String> {
     cluster.set_flag(0, "--force-new-cluster", "false");
     cluster.spawn_one(0)?;
     cluster.wait_one(0)?;
-    expect(&["get", "after"], "v")?;
+    expect(&["get", &after], "v")?;
     Ok(format!("{KEYS} of {KEYS} keys there; both others were told"))
 }

@@ -3,6 +3,7 @@
 use super::{Scenario, World};
 use crate::member::Cluster;
 use crate::run::{self, Result};
+use crate::world::TENANT_KEYS;
 
 /// Members restored alongside a running cluster.
 pub const SCENARIO: Scenario = Scenario {
@@ -14,11 +15,11 @@ pub const SCENARIO: Scenario = Scenario {
 
 fn run(world: &World) -> Result<String> {
     let mut cluster = world.start(3, "cluster", &[])?;
-    world.ctl(cluster.client(0), &["put", "a", "then"])?;
+    world.ctl_as_caller(cluster.client(0), &["put", &key(), "then"])?;
     let snapshot = world.scratch.dir.join("snapshot.db");
     let snapshot = snapshot.display().to_string();
     world.ctl(cluster.client(0), &["snapshot", "save", &snapshot])?;
-    world.ctl(cluster.client(0), &["put", "a", "now"])?;
+    world.ctl_as_caller(cluster.client(0), &["put", &key(), "now"])?;
 
     cluster.stop_one(2);
     restore(world, &mut cluster, &snapshot, 2)?;
@@ -46,6 +47,10 @@ fn run(world: &World) -> Result<String> {
     Ok(format!("three restored members served after {} ms", took.as_millis()))
 }
 
+fn key() -> String {
+    format!("{TENANT_KEYS}a")
+}
+
 fn restore(world: &World, cluster: &mut Cluster, snapshot: &str, member: usize) -> Result {
     cluster.wipe(member)?;
     let mut command = std::process::Command::new(&world.etcdutl);
@@ -53,6 +58,6 @@ fn restore(world: &World, cluster: &mut Cluster, snapshot: &str, member: usize) 
 }
 
 fn expect(world: &World, cluster: &Cluster, member: usize, value: &str) -> Result {
-    let said = world.ctl(cluster.client(member), &["get", "a", "--print-value-only"])?;
+    let said = world.ctl_as_caller(cluster.client(member), &["get", &key(), "--print-value-only"])?;
     if said == value { Ok(()) } else { Err(format!("member {member} reads {said:?}, not {value:?}")) }
 }

@@ -8,10 +8,10 @@ use super::client::{Client, PASSWORD, Writer};
 use super::history::{History, State};
 use super::tools::{Tools, outcome};
 use super::{PATIENCE, expect};
-use crate::hostile::World;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
 use crate::wait;
+use crate::world::World;
 
 pub const RPO: Duration = Duration::from_secs(1);
 /// What a restore may lack: the RPO, and the time that it takes to write the archive on a busy machine.

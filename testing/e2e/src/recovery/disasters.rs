@@ -10,8 +10,8 @@ use super::expect;
 use super::history::Change;
 use super::seaweed::Seaweed;
 use super::tools::{Tools, outcome};
-use crate::hostile::World;
 use crate::run::{self, Result};
+use crate::world::World;
 
 /// Time between two base backups.
 const INTERVAL: &str = "10s";

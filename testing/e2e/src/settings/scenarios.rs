@@ -2,32 +2,32 @@
 
 use dolmen_harness::setting::Value;
 
-use super::{Limit, Limits, ONLY_ETCD, SECURED};
-use crate::hostile::{self, World};
+use super::{Limit, Limits, ONLY_ETCD, SECURED, prefix};
 use crate::run::Result;
-use crate::{doctor, recovery, undo_from_snapshot};
+use crate::world::World;
+use crate::{doctor, hostile, recovery, shadow, undo_from_snapshot};
 
 pub struct Scenario {
     pub name: &'static str,
-    /// Whether CI runs it.
-    pub quick: bool,
+    /// The setting in which CI runs it, if it does.
+    pub ci_setting: Option<&'static str>,
     pub cannot: Limits,
     /// Returns the measurements in one line.
     pub run: fn(&World) -> Result<String>,
 }
 
 impl Scenario {
+    const fn in_ci(self, setting: &'static str) -> Self {
+        Self { ci_setting: Some(setting), ..self }
+    }
+
     const fn not(self, limits: &'static [Limit]) -> Self {
         Self { cannot: Limits(limits), ..self }
     }
 }
 
-const fn quick(name: &'static str, run: fn(&World) -> Result<String>) -> Scenario {
-    Scenario { name, quick: true, cannot: Limits::NONE, run }
-}
-
-const fn slow(name: &'static str, run: fn(&World) -> Result<String>) -> Scenario {
-    Scenario { quick: false, ..quick(name, run) }
+const fn scenario(name: &'static str, run: fn(&World) -> Result<String>) -> Scenario {
+    Scenario { name, ci_setting: None, cannot: Limits::NONE, run }
 }
 
 const OWN_USERS: Limit =
@@ -36,41 +36,84 @@ const ONLY_A_CLIENT: Limit = (
     &[Value::User, Value::Flag, Value::Mount, Value::Link],
     "Dolmen is only a client of etcd here, and sees neither its user nor its log",
 );
+const ROUTES: &[Value] = &[Value::Balancer, Value::Forwarded];
+const OWN_ADDRESSES: Limit = (ROUTES, "it gives its commands the members' own addresses");
+const ONLY_ROOT: Limit = (&[Value::Tenant], "it makes all its calls as root");
+const ALL_KEYS: Limit = (&[Value::Tenant], "it undoes from snapshots and across prefixes, which a tenant may not read");
+const NO_CREDENTIALS: Limit = (
+    &[Value::Tls, Value::Password, Value::Tenant],
+    "it starts the shadow without credentials; `shadow::access` and `shadow::client-users-*` have them",
+);
+const SHADOW: &[Limit] = &[ONLY_ETCD, ONLY_A_CLIENT, NO_CREDENTIALS];
 
 pub const SCENARIOS: &[Scenario] = &[
-    slow("archive", |world| hostile::run_one("archive", world)),
-    slow("bit-rot", |world| hostile::run_one("bit-rot", world)),
-    slow("data-moved", |world| hostile::run_one("data-moved", world)),
-    slow("disk-exhausted", |world| hostile::run_one("disk-exhausted", world)),
-    slow("disk-full", |world| hostile::run_one("disk-full", world)),
-    slow("disk-full-beside-others", |world| hostile::run_one("disk-full-beside-others", world)),
-    quick("divergent", |world| hostile::run_one("divergent", world)),
-    slow("growing", |world| hostile::run_one("growing", world)),
-    slow("quota", |world| hostile::run_one("quota", world)),
-    quick("rescue", |world| hostile::run_one("rescue", world)),
-    quick("restored", |world| hostile::run_one("restored", world)),
-    slow("wiped", |world| hostile::run_one("wiped", world)),
-    slow("disasters", recovery::disasters).not(&[(SECURED, "it has users of its own, and its writer has no TLS")]),
-    quick("undo", undo_from_snapshot::on_dolmen),
-    slow("undo-on-etcd", undo_from_snapshot::on_etcd).not(&[ONLY_ETCD]),
-    slow("undo-revisions", undo_from_snapshot::from_revisions).not(&[ONLY_ETCD, ONLY_A_CLIENT]),
-    quick("doctor-backups", |world| doctor::run_one("backups", world)),
-    slow("doctor-clients", |world| doctor::run_one("clients", world)),
-    slow("doctor-endpoints", |world| doctor::run_one("endpoints", world))
-        .not(&[(SECURED, "its faults are those of plain ports; the group `tls` has the others")]),
-    slow("doctor-etcd", |world| doctor::run_one("etcd", world)).not(&[ONLY_ETCD, ONLY_A_CLIENT]),
-    slow("doctor-flags", |world| doctor::run_one("flags", world)),
-    slow("doctor-histories", |world| doctor::run_one("histories", world)),
-    quick("doctor-kubernetes", |world| doctor::run_one("kubernetes", world)),
-    slow("doctor-machine", |world| doctor::run_one("machine", world)),
-    slow("doctor-membership", |world| doctor::run_one("membership", world)),
-    slow("doctor-migration", |world| doctor::run_one("migration", world)).not(&[ONLY_ETCD]),
-    slow("doctor-outages", |world| doctor::run_one("outages", world)),
-    slow("doctor-requests", |world| doctor::run_one("requests", world)),
-    quick("doctor-restarts", |world| doctor::run_one("restarts", world)),
-    slow("doctor-restores", |world| doctor::run_one("restores", world)),
-    slow("doctor-space", |world| doctor::run_one("space", world)),
-    slow("doctor-starts", |world| doctor::run_one("starts", world)).not(&[OWN_USERS]),
-    slow("doctor-tenants", |world| doctor::run_one("tenants", world)).not(&[OWN_USERS]),
-    slow("doctor-users", |world| doctor::run_one("users", world)).not(&[OWN_USERS]),
+    scenario("archive", |world| hostile::run_one("archive", world)).not(&[ONLY_ROOT]),
+    scenario("bit-rot", |world| hostile::run_one("bit-rot", world)).not(&[ONLY_ROOT]),
+    scenario("data-moved", |world| hostile::run_one("data-moved", world)).not(&[ONLY_ROOT]),
+    scenario("disk-exhausted", |world| hostile::run_one("disk-exhausted", world)).not(&[ONLY_ROOT]),
+    scenario("disk-full", |world| hostile::run_one("disk-full", world)).not(&[ONLY_ROOT]),
+    scenario("disk-full-beside-others", |world| hostile::run_one("disk-full-beside-others", world)).not(&[ONLY_ROOT]),
+    scenario("divergent", |world| hostile::run_one("divergent", world))
+        .in_ci("password,link,migrated,aged")
+        .not(&[ONLY_ROOT]),
+    scenario("growing", |world| hostile::run_one("growing", world)),
+    scenario("quota", |world| hostile::run_one("quota", world)),
+    scenario("rescue", |world| hostile::run_one("rescue", world)).in_ci("flag,aged,forwarded,tenant"),
+    scenario("restored", |world| hostile::run_one("restored", world)).in_ci("tls,user,flag,restored,aged,tenant"),
+    scenario("wiped", |world| hostile::run_one("wiped", world)).not(&[ONLY_ROOT]),
+    scenario("prefix-history", prefix::history),
+    scenario("prefix-undo", prefix::undo),
+    scenario("disasters", recovery::disasters).not(&[
+        (SECURED, "it has users of its own, and its writer has no TLS"),
+        OWN_ADDRESSES,
+        ONLY_ROOT,
+    ]),
+    scenario("undo", undo_from_snapshot::on_dolmen).in_ci("password,user,migrated,aged,balancer").not(&[ALL_KEYS]),
+    scenario("undo-on-etcd", undo_from_snapshot::on_etcd).not(&[ONLY_ETCD, ALL_KEYS]),
+    scenario("undo-revisions", undo_from_snapshot::from_revisions).not(&[ONLY_ETCD, ONLY_A_CLIENT, ALL_KEYS]),
+    scenario("shadow-cut-off", |world| shadow::run_one("client-cut-off-3.6", world)).not(SHADOW),
+    scenario("shadow-faults", |world| shadow::run_one("faults-3.6", world)).not(&[
+        ONLY_ETCD,
+        ONLY_A_CLIENT,
+        NO_CREDENTIALS,
+        (ROUTES, "its `endpoint status --cluster` needs the advertised URLs, as with etcdctl"),
+    ]),
+    scenario("shadow-undo", |world| shadow::run_one("undo-3.6", world)).not(SHADOW),
+    scenario("doctor-backups", |world| doctor::run_one("backups", world))
+        .in_ci("tls,user,flag,migrated,aged")
+        .not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-clients", |world| doctor::run_one("clients", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-endpoints", |world| doctor::run_one("endpoints", world)).not(&[
+        (SECURED, "its faults are those of plain ports; the group `tls` has the others"),
+        OWN_ADDRESSES,
+        ONLY_ROOT,
+    ]),
+    scenario("doctor-etcd", |world| doctor::run_one("etcd", world)).not(&[
+        ONLY_ETCD,
+        ONLY_A_CLIENT,
+        OWN_ADDRESSES,
+        ONLY_ROOT,
+    ]),
+    scenario("doctor-flags", |world| doctor::run_one("flags", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-histories", |world| doctor::run_one("histories", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-kubernetes", |world| doctor::run_one("kubernetes", world))
+        .in_ci("mount")
+        .not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-machine", |world| doctor::run_one("machine", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-membership", |world| doctor::run_one("membership", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-migration", |world| doctor::run_one("migration", world)).not(&[
+        ONLY_ETCD,
+        OWN_ADDRESSES,
+        ONLY_ROOT,
+    ]),
+    scenario("doctor-outages", |world| doctor::run_one("outages", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-requests", |world| doctor::run_one("requests", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-restarts", |world| doctor::run_one("restarts", world))
+        .in_ci("tls,user,restored")
+        .not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-restores", |world| doctor::run_one("restores", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-space", |world| doctor::run_one("space", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-starts", |world| doctor::run_one("starts", world)).not(&[OWN_USERS, OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-tenants", |world| doctor::run_one("tenants", world)).not(&[OWN_USERS, OWN_ADDRESSES, ONLY_ROOT]),
+    scenario("doctor-users", |world| doctor::run_one("users", world)).not(&[OWN_USERS, OWN_ADDRESSES, ONLY_ROOT]),
 ];

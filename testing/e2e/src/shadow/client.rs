@@ -9,7 +9,7 @@ use dolmen_harness::ports::{free, free_ports};
 use serde_json::{Value, json};
 
 use super::features::{moment, plan_and_apply};
-use super::{Shadow, TIMEOUT, World, access, contains, ensure, refused};
+use super::{Shadow, TIMEOUT, World, access, contains, ensure, has_members, refused, run_ctl};
 use crate::member::{self, Cluster, Restored};
 use crate::run::{self, Result};
 use crate::wait;
@@ -28,20 +28,18 @@ fn shadow<'w>(world: &'w World, endpoints: &str, server_flags: &str) -> Shadow<'
 
 /// The flag that names the repository, and the server's flags that write it.
 fn backups(world: &World) -> Result<(String, String)> {
-    let dir = world.dir.join("backups");
+    let dir = world.dir().join("backups");
     run::make_dir(&dir)?;
     Ok((format!("--repo={}", dir.display()), format!("--backup-repo={} --backup-rpo=1s", dir.display())))
 }
 
 fn etcd_with_tls(world: &World, ports: &[u16], flags: &[&str]) -> Result<Cluster> {
-    for (name, pem) in access::certificates().map_err(|error| error.to_string())? {
-        run::write(&world.dir.join(name), &pem)?;
-    }
-    Cluster::start_at(&world.etcd, ports, &world.dir, flags, Some(&world.dir))
+    access::certificates(world)?;
+    Cluster::start_at(&world.go_etcd(), ports, world.dir(), flags, Some(world.dir()))
 }
 
 fn keys(world: &World, endpoints: &str, revision: &Value) -> Result<Value> {
-    let read = world.ctl(endpoints, &format!("get --from-key ! --rev={revision} -wjson"))?;
+    let read = run_ctl(world, endpoints, &format!("get --from-key ! --rev={revision} -wjson"))?;
     Ok(serde_json::from_str::<Value>(&read).map_err(|error| error.to_string())?["kvs"].take())
 }
 
@@ -51,7 +49,7 @@ fn revision(world: &World, endpoints: &str) -> Result<Value> {
 }
 
 fn compact(world: &World, endpoints: &str) -> Result {
-    world.ctl(endpoints, &format!("compaction {}", revision(world, endpoints)?)).map(drop)
+    run_ctl(world, endpoints, &format!("compaction {}", revision(world, endpoints)?)).map(drop)
 }
 
 /// Compares all keys with etcd's, and returns a report without problems that has come as far.
@@ -73,7 +71,7 @@ fn count(report: &Value, list: &str, expected: usize) -> Result {
 
 /// Starts etcd from the backups, once they have `revision`. Also returns the warnings of the restore.
 fn restore(world: &World, repository: &str, revision: &Value) -> Result<(Cluster, String)> {
-    wait::until(TIMEOUT, || world.dolmen(&format!("restore {repository} --to-rev={revision} --plan")))?;
+    wait::until(TIMEOUT, || world.text(&format!("restore {repository} --to-rev={revision} --plan")))?;
     let (restored, dir) = (Restored::new()?, format!("restored-{revision}"));
     let Restored { name, peer } = &restored;
     let output = run::output(&mut world.command(&format!(
@@ -82,14 +80,14 @@ fn restore(world: &World, repository: &str, revision: &Value) -> Result<(Cluster
     )))?;
     let warnings = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure(output.status.success(), &warnings)?;
-    Ok((Cluster::start_on(&world.etcd, &world.dir.join(dir), &restored)?, warnings))
+    Ok((Cluster::start_on(&world.go_etcd(), &world.dir().join(dir), &restored)?, warnings))
 }
 
 /// History, undo, leases and backups, across an absence in which etcd compacts.
 pub fn absence(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &[])?;
+    let mut etcd = world.start_etcd(1, "", &[])?;
     let (endpoint, (repository, flags)) = (etcd.endpoints(), backups(world)?);
-    let ctl = |lines: &[&str]| lines.iter().try_for_each(|line| world.ctl(&endpoint, line).map(drop));
+    let ctl = |lines: &[&str]| lines.iter().try_for_each(|line| run_ctl(world, &endpoint, line).map(drop));
     let post = |path, body: &str| contains(&member::post(&endpoint, path, body).unwrap_or_default(), "200 OK");
     // Several pages, whose order is not that of their revisions.
     (0..60).try_for_each(|n| post("/v3/kv/put", &format!(r#"{{"key":"b{:03}"}}"#, n * 7 % 50)))?;
@@ -99,7 +97,7 @@ pub fn absence(world: &World) -> Result {
     let mut process = shadow.start()?;
     count(&equals(&shadow, &endpoint)?, "gaps", 0)?;
     ensure(revision(world, &endpoint)? == before, "the shadow has written to etcd")?;
-    world.has_members(&etcd, 1)?;
+    has_members(world, &etcd, 1)?;
     for line in ["compaction 2", "user add a:b", "lease keep-alive --once 1"] {
         refused(shadow.ctl(line), "not supported")?;
     }
@@ -110,7 +108,7 @@ pub fn absence(world: &World) -> Result {
     compact(world, &endpoint)?;
     wait::until(TIMEOUT, || refused(shadow.ctl(&format!("get /deleted --rev={before}")), "compacted"))?;
     let seen = revision(world, &shadow.client)?.as_i64().ok_or("no revision")?;
-    wait::until(TIMEOUT, || world.dolmen(&format!("restore {repository} --to-rev={seen} --plan")))?;
+    wait::until(TIMEOUT, || world.text(&format!("restore {repository} --to-rev={seen} --plan")))?;
     process.kill();
     ctl(&["put /vanishes unseen", "del /vanishes", "del /again", "put /again 2", "put /brief 1", "del /brief"])?;
     compact(world, &endpoint)?;
@@ -119,7 +117,7 @@ pub fn absence(world: &World) -> Result {
     etcd.kill();
     self::shadow(world, &endpoint, &flags).start()?.stop(TIMEOUT)?;
     etcd.restart()?;
-    refused(world.dolmen(&world.shadow(&etcd, "").line), "without --peer-url")?;
+    refused(world.text(&Shadow::learner(world, &etcd, "").line), "without --peer-url")?;
     process = shadow.start()?;
     let (report, gap) =
         (equals(&shadow, &endpoint)?, json!({"after": seen.to_string(), "before": (seen + 6).to_string()}));
@@ -135,33 +133,33 @@ pub fn absence(world: &World) -> Result {
         [("/vanishes", "", "precious"), ("/deleted", "", "early"), ("/changed", &format!("--exact --at={time}"), "old")]
     {
         plan_and_apply(&shadow, &format!("undo {key} {at}"))?;
-        contains(&world.ctl(&endpoint, &format!("get {key}"))?, value)?;
+        contains(&run_ctl(world, &endpoint, &format!("get {key}"))?, value)?;
     }
 
     let last = revision(world, &endpoint)?;
     let (copy, _) = restore(world, &repository, &last)?;
     ensure(keys(world, &copy.endpoints(), &json!(0))? == keys(world, &endpoint, &last)?, "the backup differs")?;
-    let lease = world.ctl(&copy.endpoints(), "lease timetolive 1 --keys")?;
+    let lease = run_ctl(world, &copy.endpoints(), "lease timetolive 1 --keys")?;
     contains(&lease, "TTL(900s)").and(contains(&lease, "/leased"))?;
-    refused(world.dolmen(&format!("restore {repository} --at={in_gap} --plan")), &format!("revision {seen}"))?;
-    world.dolmen(&format!("backup verify {repository} --all"))?;
+    refused(world.text(&format!("restore {repository} --at={in_gap} --plan")), &format!("revision {seen}"))?;
+    world.text(&format!("backup verify {repository} --all"))?;
 
     etcd.kill();
     process.kill();
     let _process = shadow.start()?;
     refused(shadow.ctl("get /again"), "not up to date")?;
     contains(&shadow.ctl(&format!("get /vanishes --at=rev:{seen}"))?, "precious")?;
-    refused(world.dolmen(&format!("shadow report --endpoints={}", shadow.client)), "does not follow etcd")
+    refused(world.text(&format!("shadow report --endpoints={}", shadow.client)), "does not follow etcd")
 }
 
 /// Kills the shadow while it stores a copy, of a store that is too large to be compared whole.
 pub fn interrupted_copy(world: &World) -> Result {
-    let etcd = world.etcd(1, &[])?;
+    let etcd = world.start_etcd(1, "", &[])?;
     let (endpoint, [metrics]) = (etcd.endpoints(), free());
     let shadow = shadow(world, &endpoint, &format!("--listen-metrics-urls=http://{metrics}"));
     let fill = format!("put --endpoints {endpoint} --total 800 --clients 8 --value-size 100000");
     for gaps in 0..2 {
-        world.ctl(&endpoint, "put vanishes 1")?;
+        run_ctl(world, &endpoint, "put vanishes 1")?;
         let before = revision(world, &endpoint)?.as_f64().ok_or("no revision")?;
         cost::load(&crate::runner::load_program(), &fill)?;
         compact(world, &endpoint)?;
@@ -174,7 +172,7 @@ pub fn interrupted_copy(world: &World) -> Result {
         })?;
         process.kill();
         println!("killed after {} of 800 keys", reached - before);
-        world.ctl(&endpoint, "del vanishes")?;
+        run_ctl(world, &endpoint, "del vanishes")?;
         for _ in 0..2 {
             let _process = shadow.start()?;
             let report = compared_to(&shadow, &revision(world, &endpoint)?)?;
@@ -191,16 +189,16 @@ pub fn interrupted_copy(world: &World) -> Result {
 
 /// etcd returns to an earlier state with the same ID, and stays behind the shadow, overtakes it, or also compacts.
 pub fn restored_etcd(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &[])?;
-    let (endpoint, saved, (repository, flags)) = (etcd.endpoints(), world.dir.join("saved"), backups(world)?);
-    world.ctl(&endpoint, "put key saved")?;
+    let mut etcd = world.start_etcd(1, "", &[])?;
+    let (endpoint, saved, (repository, flags)) = (etcd.endpoints(), world.dir().join("saved"), backups(world)?);
+    run_ctl(world, &endpoint, "put key saved")?;
     etcd.stop();
     run::copy_tree(etcd.data(0), &saved)?;
     etcd.restart()?;
     let shadow = shadow(world, &endpoint, &flags);
     let mut process = shadow.start()?;
     for (round, writes) in [0, 3, 9].into_iter().enumerate() {
-        world.ctl(&endpoint, "put key lost")?;
+        run_ctl(world, &endpoint, "put key lost")?;
         count(&equals(&shadow, &endpoint)?, "earlier_timelines", round)?;
         wait::until(TIMEOUT, || shadow.ctl("backup now"))?;
         if writes > 0 {
@@ -209,7 +207,7 @@ pub fn restored_etcd(world: &World) -> Result {
         etcd.kill();
         run::remove(etcd.data(0)).and_then(|()| run::copy_tree(&saved, etcd.data(0)))?;
         etcd.restart()?;
-        (0..writes).try_for_each(|_| world.ctl(&endpoint, "put other 1").map(drop))?;
+        (0..writes).try_for_each(|_| run_ctl(world, &endpoint, "put other 1").map(drop))?;
         if round == 2 {
             compact(world, &endpoint)?;
         }
@@ -219,19 +217,18 @@ pub fn restored_etcd(world: &World) -> Result {
         contains(&wait::until(TIMEOUT, || shadow.ctl("get key"))?, "saved")?;
         wait::until(TIMEOUT, || shadow.ctl("backup now"))?;
         // Only the operator knows which timeline is wanted.
-        refused(world.dolmen(&format!("restore {repository} latest --plan")), "timeline")?;
+        refused(world.text(&format!("restore {repository} latest --plan")), "timeline")?;
         let report = shadow.report_when(|report| report["problems"].to_string().contains("timeline conflict"))?;
         let problems = report["problems"].to_string();
         let own = problems.split(' ').skip_while(|word| *word != "choose").nth(1).ok_or(problems.as_str())?;
-        world.dolmen(&format!("utl backup timeline choose {own} {repository}"))?;
+        world.text(&format!("utl backup timeline choose {own} {repository}"))?;
         wait::until(TIMEOUT, || shadow.ctl("backup now"))?;
     }
     let report = equals(&shadow, &endpoint)?;
     count(&report, "earlier_timelines", 3)?;
-    let first = world.dir.join(report["earlier_timelines"][0].as_str().unwrap_or_default());
-    run::place(&world.server, &world.dir.join("etcd"))?;
-    let earlier = Cluster::start_on(&world.dir.join("etcd"), &first, &Restored::new()?)?;
-    contains(&world.ctl(&earlier.endpoints(), "get key")?, "lost")
+    let first = world.dir().join(report["earlier_timelines"][0].as_str().unwrap_or_default());
+    let earlier = Cluster::start_on(&world.server, &first, &Restored::new()?)?;
+    contains(&run_ctl(world, &earlier.endpoints(), "get key")?, "lost")
 }
 
 /// Mutual TLS and users: the shadow admits whom etcd admits, and a restored etcd is closed to everybody else.
@@ -242,9 +239,9 @@ pub fn users(world: &World) -> Result {
     let setup =
         "user add root:pw,user add guest:pw,role add r,role grant-permission r read open,user grant-role guest r";
     for line in setup.split(',').chain(["put open visible", "auth enable"]) {
-        world.ctl(&anonymous, line)?;
+        run_ctl(world, &anonymous, line)?;
     }
-    refused(world.dolmen(&shadow(world, &format!("{anonymous} --user=guest:pw"), "").line), "the role root")?;
+    refused(world.text(&shadow(world, &format!("{anonymous} --user=guest:pw"), "").line), "the role root")?;
     let root = format!("{anonymous} --user=root:pw");
     for flag in ["", "--passwords-from-blocking-snapshot"] {
         let mut shadow = shadow(world, &format!("{root} {flag}"), &flags);
@@ -254,18 +251,18 @@ pub fn users(world: &World) -> Result {
         shadow.ctl("put closed secret")?;
         let report = equals(&shadow, &root)?;
         ensure(report["lacks_passwords"] == flag.is_empty(), &report)?;
-        contains(&world.ctl(&port, "--user=guest:pw get open")?, "visible")?;
+        contains(&run_ctl(world, &port, "--user=guest:pw get open")?, "visible")?;
         for line in ["get open", "--user=guest:pw get closed", "--user=guest:pw put open 1"] {
-            refused(world.ctl(&port, line), "permission denied")?;
+            refused(run_ctl(world, &port, line), "permission denied")?;
         }
-        refused(world.ctl(&port, "--user=guest:wrong get open"), "authentication failed")?;
+        refused(run_ctl(world, &port, "--user=guest:wrong get open"), "authentication failed")?;
         let metrics = member::get(&format!("127.0.0.1:{}", ports[2]), "/metrics").ok_or("no metrics")?;
         let snapshots =
             metrics.lines().find(|line| line.starts_with("grpc_server_started_total{grpc_method=\"Snapshot"));
         ensure(snapshots.is_none_or(|line| line.ends_with(" 0")) == flag.is_empty(), format!("{snapshots:?}"))?;
 
         let (copy, warnings) = restore(world, &repository, &revision(world, &root)?)?;
-        let ctl = |line| world.ctl(&copy.endpoints(), line);
+        let ctl = |line| run_ctl(world, &copy.endpoints(), line);
         ensure(warnings.contains("lacks the passwords") == flag.is_empty(), &warnings)?;
         refused(ctl("get closed"), "user name is empty")?;
         contains(&ctl("--user=root:pw get closed")?, "secret")?;
@@ -273,8 +270,8 @@ pub fn users(world: &World) -> Result {
             refused(ctl("--user=guest:pw get open"), "authentication failed")?;
         } else {
             contains(&ctl("--user=guest:pw get open")?, "visible")?;
-            world.ctl(&root, "user revoke-role guest r")?;
-            wait::until(TIMEOUT, || refused(world.ctl(&port, "--user=guest:pw get open"), "permission denied"))?;
+            run_ctl(world, &root, "user revoke-role guest r")?;
+            wait::until(TIMEOUT, || refused(run_ctl(world, &port, "--user=guest:pw get open"), "permission denied"))?;
         }
     }
     Ok(())
@@ -282,13 +279,13 @@ pub fn users(world: &World) -> Result {
 
 /// Authentication is turned on beside a shadow that cannot log in.
 pub fn locked_out(world: &World) -> Result {
-    let etcd = world.etcd(1, &["--bcrypt-cost=4"])?;
+    let etcd = world.start_etcd(1, "", &["--bcrypt-cost=4"])?;
     let (endpoint, (repository, flags)) = (etcd.endpoints(), backups(world)?);
     let (root, mut shadow) = (format!("{endpoint} --user=root:pw"), shadow(world, &endpoint, &flags));
     let mut process = shadow.start()?;
     wait::until(TIMEOUT, || shadow.ctl("backup now"))?;
     for line in ["user add root:pw", "auth enable", "--user=root:pw put secret 1"] {
-        world.ctl(&endpoint, line)?;
+        run_ctl(world, &endpoint, line)?;
     }
     wait::until(TIMEOUT, || refused(shadow.ctl("get secret --consistency=s"), "user name is empty"))?;
     process.stop(TIMEOUT)?;
@@ -310,12 +307,12 @@ fn calls(endpoint: &str, method: &str) -> Result<u64> {
 
 /// etcd hashes and logs each wrong password.
 pub fn changed_password(world: &World) -> Result {
-    let etcd = world.etcd(1, &["--bcrypt-cost=4"])?;
+    let etcd = world.start_etcd(1, "", &["--bcrypt-cost=4"])?;
     let endpoint = etcd.endpoints();
-    ["user add root:pw", "auth enable"].iter().try_for_each(|line| world.ctl(&endpoint, line).map(drop))?;
+    ["user add root:pw", "auth enable"].iter().try_for_each(|line| run_ctl(world, &endpoint, line).map(drop))?;
     let mut process = shadow(world, &format!("{endpoint} --user=root:pw"), "").start()?;
     let change = |old: &str, new: &str| {
-        let file = world.dir.join("password");
+        let file = world.dir().join("password");
         run::write(&file, &format!("{new}\n"))?;
         let line = format!("ctl --endpoints={endpoint} --user=root:{old} user passwd root --interactive=false");
         let status = world.command(&line).stdin(std::fs::File::open(file).map_err(|it| it.to_string())?).status();
@@ -333,7 +330,7 @@ pub fn changed_password(world: &World) -> Result {
 
 /// A write through the shadow does not ask etcd for its revision, and so does not wait for the copy of the one before.
 pub fn relayed_writes(world: &World) -> Result {
-    let etcd = world.etcd(1, &[])?;
+    let etcd = world.start_etcd(1, "", &[])?;
     let endpoint = etcd.endpoints();
     let shadow = shadow(world, &format!("{endpoint} --compare-interval=1h"), "");
     let (_process, before) = (shadow.start()?, calls(&endpoint, "Range")?);
@@ -347,25 +344,25 @@ pub fn relayed_writes(world: &World) -> Result {
 
 /// A member of 3.5 puts requests into the log that crash those of 3.4.
 pub fn during_upgrade(world: &World) -> Result {
-    let mut etcd = world.etcd(3, &[])?;
+    let mut etcd = world.start_etcd(3, "", &[])?;
     let (old, upgraded) = (etcd.client(1).to_owned(), etcd.client(0).to_owned());
     wait::until(TIMEOUT, || contains(&member::get(&upgraded, "/version").unwrap_or_default(), "\"3.4.0"))?;
     etcd.stop_one(0);
     etcd.set_program_of(0, &crate::go::GoBinary::Etcd3516.build()?);
     etcd.restart()?;
-    world.ctl(&old, "user add root:pw")?;
+    run_ctl(world, &old, "user add root:pw")?;
     let shadow = shadow(world, &upgraded, "");
     let _process = shadow.start()?;
-    world.ctl(&old, "put key 1")?;
+    run_ctl(world, &old, "put key 1")?;
     equals(&shadow, &old)?;
     ensure((0..3).all(|member| etcd.runs(member)), "a member has crashed")
 }
 
 /// An endpoint of another cluster is refused. If it only answers later, it gets no writes.
 pub fn wrong_endpoints(world: &World) -> Result {
-    let (etcd, mut other) = (world.etcd(1, &[])?, Cluster::start(&world.etcd, 1, &world.dir.join("other"), &[])?);
+    let (etcd, mut other) = (world.start_etcd(1, "", &[])?, world.start_etcd(1, "other", &[])?);
     let (right, wrong) = (etcd.endpoints(), other.endpoints());
-    let start = |endpoints: &str| world.dolmen(&shadow(world, endpoints, "").line);
+    let start = |endpoints: &str| world.text(&shadow(world, endpoints, "").line);
     refused(start(&format!("{right},{wrong}")), "correct --endpoints")?;
     refused(start(&format!("{right} --data-dir=m0/member")), "a member that is no shadow")?;
     other.kill();

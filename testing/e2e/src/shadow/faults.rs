@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::{Shadow, TIMEOUT, World, contains, corrupt, ensure, refused};
+use super::{Shadow, TIMEOUT, World, contains, corrupt, ensure, has_members, refused, run_ctl};
 use crate::hostile::disk::Small;
 use crate::member::{self, Cluster};
 use crate::run::{self, Result};
@@ -26,7 +26,7 @@ pub fn leave_etcd_alone(world: &World) -> Result {
 /// A short log makes the shadow catch up by snapshots. The timeout keeps a busy machine from causing elections.
 pub fn start_etcd(world: &World, log_entries: usize) -> Result<Cluster> {
     let [count, kept] = ["count", "catchup-entries"].map(|flag| format!("--snapshot-{flag}={log_entries}"));
-    world.etcd(3, &[&count, &kept, "--corrupt-check-time=1s", "--election-timeout=3000"])
+    world.start_etcd(3, "", &[&count, &kept, "--corrupt-check-time=1s", "--election-timeout=3000"])
 }
 
 /// Takes a shadow with the server flags `flags` through all faults, and checks `etcd`.
@@ -36,7 +36,7 @@ pub fn under_writes(world: &World, etcd: &Cluster, log_entries: usize, flags: &s
         let status = world.json(&format!("ctl --endpoints={endpoints} endpoint status"))?;
         status[0]["Status"]["raftTerm"].as_u64().ok_or_else(|| status.to_string())
     };
-    world.ctl(&endpoints, &format!("put damaged {VALUE}"))?;
+    run_ctl(world, &endpoints, &format!("put damaged {VALUE}"))?;
     let (first_term, stop, written) = (term()?, AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| -> Result {
@@ -57,20 +57,20 @@ pub fn under_writes(world: &World, etcd: &Cluster, log_entries: usize, flags: &s
         stop.store(true, Relaxed);
         writer.join().map_err(|_| "the writer panicked")?.and(outcome)
     })?;
-    let alarms = world.ctl(&endpoints, "alarm list")?;
+    let alarms = run_ctl(world, &endpoints, "alarm list")?;
     ensure(alarms.trim().is_empty(), alarms)?;
     ensure(term()? == first_term, "there was an election")
 }
 
 /// `writes` waits until etcd has taken more writes than its log keeps.
 fn inject(world: &World, etcd: &Cluster, flags: &str, recovered: Recovered, writes: &dyn Fn() -> Result) -> Result {
-    let (endpoints, data) = (etcd.endpoints(), world.dir.join("dolmen-shadow"));
-    let leave = || world.dolmen(&format!("shadow leave --endpoints={endpoints}"));
+    let (endpoints, data) = (etcd.endpoints(), world.dir().join("dolmen-shadow"));
+    let leave = || world.text(&format!("shadow leave --endpoints={endpoints}"));
     let disk = Small::mount(&data)?;
-    let shadow = world.shadow(etcd, flags);
+    let shadow = Shadow::learner(world, etcd, flags);
     let mut process = shadow.start()?;
     shadow.agrees()?;
-    let listed = world.ctl(&endpoints, "endpoint status --cluster")?;
+    let listed = run_ctl(world, &endpoints, "endpoint status --cluster")?;
     ensure(listed.lines().count() == 3, listed)?;
     refused(shadow.ctl("compaction 2"), "not supported for learner")?;
 
@@ -104,40 +104,40 @@ fn inject(world: &World, etcd: &Cluster, flags: &str, recovered: Recovered, writ
     // Its machine is lost.
     process.kill();
     run::remove(&data.join("member"))?;
-    refused(world.dolmen(&shadow.line), "shadow leave")?;
+    refused(world.text(&shadow.line), "shadow leave")?;
     leave()?;
-    world.has_members(etcd, 3)?;
+    has_members(world, etcd, 3)?;
 
     process = shadow.start()?;
-    let list = world.ctl(&endpoints, "member list")?;
+    let list = run_ctl(world, &endpoints, "member list")?;
     let id = list.lines().find(|line| line.contains("dolmen-shadow")).and_then(|line| line.split(',').next());
     let id = id.ok_or("the shadow is not listed")?;
-    wait::until(TIMEOUT, || world.ctl(&endpoints, &format!("member promote {id}")))?;
+    wait::until(TIMEOUT, || run_ctl(world, &endpoints, &format!("member promote {id}")))?;
     process.wait_for_log(TIMEOUT, "the shadow was promoted")?;
-    refused(world.dolmen(&format!("shadow report --endpoints={}", shadow.client)), "shadow leave")?;
+    refused(world.text(&format!("shadow report --endpoints={}", shadow.client)), "shadow leave")?;
     writes()?;
     shadow.agrees()?;
 
     leave()?;
     ensure(process.wait_for_exit(TIMEOUT)?.success(), process.log())?;
-    refused(world.dolmen(&shadow.line), "was removed")?;
-    world.has_members(etcd, 3)?;
+    refused(world.text(&shadow.line), "was removed")?;
+    has_members(world, etcd, 3)?;
     writes()
 }
 
 /// Beside a single member, every write and election needs a promoted shadow.
 pub fn votes_and_never_leads(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &[])?;
+    let mut etcd = world.start_etcd(1, "", &[])?;
     let endpoint = etcd.endpoints();
     // Without pre-votes, a campaign shows in its term.
-    let shadow = world.shadow(&etcd, "--pre-vote=false --heartbeat-interval=10 --election-timeout=300");
+    let shadow = Shadow::learner(world, &etcd, "--pre-vote=false --heartbeat-interval=10 --election-timeout=300");
     let mut process = shadow.start()?;
     let status = || {
         world.json(&format!("ctl --endpoints={} endpoint status", shadow.client)).map(|all| all[0]["Status"].clone())
     };
     let id = status()?["header"]["member_id"].as_u64().ok_or("no member ID")?;
-    wait::until(TIMEOUT, || world.ctl(&endpoint, &format!("member promote {id:x}")))?;
-    world.ctl(&endpoint, "put before 1")?;
+    wait::until(TIMEOUT, || run_ctl(world, &endpoint, &format!("member promote {id:x}")))?;
+    run_ctl(world, &endpoint, "put before 1")?;
     contains(&shadow.ctl("get before")?, "1")?;
     etcd.kill();
     let term = status()?["raftTerm"].clone();
@@ -146,5 +146,5 @@ pub fn votes_and_never_leads(world: &World) -> Result {
     process.kill();
     let _resumed = shadow.spawn()?;
     etcd.restart()?;
-    world.ctl(&endpoint, "put after 1").map(drop)
+    run_ctl(world, &endpoint, "put after 1").map(drop)
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{Shadow, TIMEOUT, World, contains, corrupt, ensure, refused};
+use super::{Shadow, TIMEOUT, World, contains, corrupt, ensure, refused, run_ctl};
 use crate::member::{self, Cluster, Restored};
 use crate::run::{self, Result};
 use crate::wait;
 
 /// Changes values in etcd's file, which has no checksums.
 pub fn differences(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &["--corrupt-check-time=200ms"])?;
-    let (endpoint, shadow) = (etcd.endpoints(), world.shadow(&etcd, ""));
+    let mut etcd = world.start_etcd(1, "", &["--corrupt-check-time=200ms"])?;
+    let (endpoint, shadow) = (etcd.endpoints(), Shadow::learner(world, &etcd, ""));
     let report = format!("shadow report --endpoints={}", shadow.client);
     let mut process = shadow.start()?;
     // More keys than one range holds, between `a` and `z`.
@@ -22,10 +22,10 @@ pub fn differences(world: &World) -> Result {
         member::post(&endpoint, "/v3/kv/put", &format!(r#"{{"key":"b{n:03}"}}"#)).ok_or("etcd does not answer")?;
     }
     for line in ["put a planted-value", "put z planted-value", "put gone planted-value", "del gone"] {
-        world.ctl(&endpoint, line)?;
+        run_ctl(world, &endpoint, line)?;
     }
     shadow.agrees()?;
-    contains(&world.dolmen(&report)?, "Differences: 0")?;
+    contains(&world.text(&report)?, "Differences: 0")?;
     process.stop(TIMEOUT)?;
     etcd.stop();
     corrupt(&etcd.data(0).join("member/snap"), "planted-value")?;
@@ -38,22 +38,22 @@ pub fn differences(world: &World) -> Result {
         found.sort();
         found == ["hash -", "range a", "range z", "watch a", "watch gone", "watch z"]
     })?;
-    refused(world.dolmen(&report), "answered differently")?;
+    refused(world.text(&report), "answered differently")?;
     contains(&member::get(&shadow.peer, "/members/hashkv").unwrap_or_default(), "403 Forbidden")?;
-    world.ctl(&endpoint, "put after 1").map(drop)
+    run_ctl(world, &endpoint, "put after 1").map(drop)
 }
 
 /// The report names failed backups, a failed disk, and a cluster that was replaced.
 pub fn problems(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &[])?;
-    run::write(&world.dir.join("file"), "")?;
-    let shadow = world.shadow(&etcd, &format!("--backup-repo={}/file/backups", world.dir.display()));
+    let mut etcd = world.start_etcd(1, "", &[])?;
+    run::write(&world.dir().join("file"), "")?;
+    let shadow = Shadow::learner(world, &etcd, &format!("--backup-repo={}/file/backups", world.dir().display()));
     let _process = shadow.start()?;
     let report = format!("shadow report --endpoints={}", shadow.client);
-    let reports = |problem| wait::until(TIMEOUT, || refused(world.dolmen(&report), problem));
-    world.ctl(&etcd.endpoints(), "put key value")?;
+    let reports = |problem| wait::until(TIMEOUT, || refused(world.text(&report), problem));
+    run_ctl(world, &etcd.endpoints(), "put key value")?;
     reports("backups need attention")?;
-    let saved = world.dir.join("dolmen-shadow/shadow-report");
+    let saved = world.dir().join("dolmen-shadow/shadow-report");
     wait::until(TIMEOUT, || {
         std::fs::remove_file(&saved).and_then(|()| std::fs::create_dir(&saved)).map_err(|error| error.to_string())
     })?;
@@ -62,7 +62,7 @@ pub fn problems(world: &World) -> Result {
     run::remove(etcd.data(0))?;
     etcd.restart()?;
     reports("no longer lists this shadow")?;
-    let undo = world.dolmen(&format!("ctl --endpoints={} undo key --at rev:1", shadow.client));
+    let undo = world.text(&format!("ctl --endpoints={} undo key --at rev:1", shadow.client));
     ensure(undo.as_ref().is_err_and(|error| !error.contains("Unimplemented")), format!("{undo:?}"))
 }
 
@@ -81,40 +81,42 @@ pub fn plan_and_apply(shadow: &Shadow, undo: &str) -> Result {
 }
 
 pub fn undo_and_backup(world: &World) -> Result {
-    let etcd = world.etcd(1, &[])?;
-    let (endpoint, repository) = (etcd.endpoints(), world.dir.join("backups").display().to_string());
+    let etcd = world.start_etcd(1, "", &[])?;
+    let (endpoint, repository) = (etcd.endpoints(), world.dir().join("backups").display().to_string());
     run::make_dir(repository.as_ref())?;
-    let shadow = world.shadow(&etcd, &format!("--backup-repo={repository} --backup-rpo=1s"));
+    let shadow = Shadow::learner(world, &etcd, &format!("--backup-repo={repository} --backup-rpo=1s"));
     let mut process = shadow.start()?;
-    world.ctl(&endpoint, "put /app/a old")?;
+    // The first round compares no events if they reach back to a compaction.
+    shadow.report_when(|report| report["rounds"].as_i64() > Some(0))?;
+    run_ctl(world, &endpoint, "put /app/a old")?;
     shadow.agrees()?;
-    wait::until(TIMEOUT, || world.dolmen(&format!("utl backup --repo={repository} restore latest --plan")))?;
-    world.ctl(&endpoint, "put /app/a new")?;
+    wait::until(TIMEOUT, || world.text(&format!("utl backup --repo={repository} restore latest --plan")))?;
+    run_ctl(world, &endpoint, "put /app/a new")?;
     shadow.ctl("get /app/a")?;
     let undo = format!("undo --prefix /app/ --at {}", moment());
-    world.ctl(&endpoint, "del /app/a")?;
-    world.ctl(&endpoint, "compaction 4")?;
+    run_ctl(world, &endpoint, "del /app/a")?;
+    run_ctl(world, &endpoint, &format!("compaction {}", world.revision(&endpoint)?))?;
     plan_and_apply(&shadow, &undo)?;
-    contains(&world.ctl(&endpoint, "get /app/a")?, "new")?;
+    contains(&run_ctl(world, &endpoint, "get /app/a")?, "new")?;
 
-    let keys = world.ctl(&endpoint, "get --from-key ! -wjson")?;
+    let keys = run_ctl(world, &endpoint, "get --from-key ! -wjson")?;
     for endpoints in [shadow.client.clone(), format!("{endpoint},{}", shadow.client)] {
-        refused(world.ctl(&endpoints, "history purge /app/a"), "a shadow cannot purge")?;
+        refused(run_ctl(world, &endpoints, "history purge /app/a"), "a shadow cannot purge")?;
     }
-    ensure(world.ctl(&endpoint, "get --from-key ! -wjson")? == keys, "a refused purge has written to etcd")?;
+    ensure(run_ctl(world, &endpoint, "get --from-key ! -wjson")? == keys, "a refused purge has written to etcd")?;
 
     run::signal(process.id(), Signal::STOP);
-    world.ctl(&endpoint, "put /app/a newer")?;
+    run_ctl(world, &endpoint, "put /app/a newer")?;
     let missed = moment();
-    world.ctl(&endpoint, "del /app/a")?;
+    run_ctl(world, &endpoint, "del /app/a")?;
     run::signal(process.id(), Signal::CONT);
     refused(shadow.ctl(&format!("undo --prefix /app/ --at {missed}")), "the revision at that time is unknown")?;
 
-    world.ctl(&endpoint, "put /app/last 1")?;
+    run_ctl(world, &endpoint, "put /app/last 1")?;
     shadow.agrees()?;
     process.stop(TIMEOUT)?;
     let restore = format!("utl backup --repo={repository} restore");
-    refused(world.dolmen(&format!("{restore} --to-time={missed} --plan")), "the revision at that time is unknown")?;
+    refused(world.text(&format!("{restore} --to-time={missed} --plan")), "the revision at that time is unknown")?;
     let original = world.json(&format!("ctl --endpoints={endpoint} get / --prefix"))?;
     etcd_starts_from(world, &format!("{restore} latest"), &original)
 }
@@ -123,10 +125,10 @@ pub fn undo_and_backup(world: &World) -> Result {
 pub fn etcd_starts_from(world: &World, restore: &str, original: &Value) -> Result {
     let restored = Restored::new()?;
     let Restored { name, peer } = &restored;
-    world.dolmen(&format!(
+    world.text(&format!(
         "{restore} --data-dir=restored --name={name} --initial-cluster={name}={peer} --initial-advertise-peer-urls={peer}"
     ))?;
-    let copy = Cluster::start_on(&world.etcd, &world.dir.join("restored"), &restored)?;
+    let copy = Cluster::start_on(&world.go_etcd(), &world.dir().join("restored"), &restored)?;
     let copied = world.json(&format!("ctl --endpoints={} get / --prefix", copy.endpoints()))?;
     ensure(
         original["kvs"].is_array() && original["kvs"] == copied["kvs"],

@@ -16,12 +16,12 @@ const BUSY_OBJECTS: usize = 50;
 
 pub fn under_load(world: &World) -> Result {
     let etcd = faults::start_etcd(world, LOG_ENTRIES)?;
-    let mut plane = ControlPlane::start_on(etcd, &world.server, &world.dir.join("plane"), &[])?;
+    let mut plane = ControlPlane::start_on(etcd, &world.dolmen(), &world.dir().join("plane"), &[])?;
     install(&mut plane)?;
     let object =
         |n| format!("---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c{n}, labels: {{round: none}}}}\n");
     plane.create("default", &(0..BUSY_OBJECTS).map(object).collect::<String>())?;
-    let repository = world.dir.join("backups").display().to_string();
+    let repository = world.dir().join("backups").display().to_string();
     run::make_dir(repository.as_ref())?;
 
     let stop = AtomicBool::new(false);
@@ -66,6 +66,6 @@ pub fn delete_namespace(plane: &ControlPlane, undo: impl FnOnce(&str) -> Result)
 pub fn restore(world: &World, plane: &ControlPlane, repository: &str) -> Result {
     let original = plane.etcdctl("get / --prefix")?;
     let restore = format!("utl backup --repo={repository} restore --to-rev={}", original["header"]["revision"]);
-    wait::until(TIMEOUT, || world.dolmen(&format!("{restore} --plan")))?;
+    wait::until(TIMEOUT, || world.text(&format!("{restore} --plan")))?;
     features::etcd_starts_from(world, &restore, &original)
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use dolmen_harness::ports::free;
 use dolmen_harness::process::Process;
 
-use super::{TIMEOUT, World, contains, ensure};
+use super::{Shadow, TIMEOUT, World, contains, ensure, has_members, run_ctl};
 use crate::run::{self, Result};
 use crate::{member, wait};
 
@@ -29,22 +29,24 @@ fn add_voter(world: &World, endpoint: &str, flags: &[&str]) -> Result<Process> {
          --listen-peer-urls=http://{peer} --initial-advertise-peer-urls=http://{peer} \
          --listen-client-urls=http://{client} --advertise-client-urls=http://{client}"
     );
-    let mut other = Command::new(&world.etcd);
-    let other =
-        Process::spawn(other.args(line.split(' ')).args(flags).current_dir(&world.dir), &world.dir.join("other.log"))?;
-    wait::until(TIMEOUT, || world.ctl(endpoint, &format!("member promote {id:x}")))?;
+    let mut other = Command::new(world.go_etcd());
+    let other = Process::spawn(
+        other.args(line.split(' ')).args(flags).current_dir(world.dir()),
+        &world.dir().join("other.log"),
+    )?;
+    wait::until(TIMEOUT, || run_ctl(world, endpoint, &format!("member promote {id:x}")))?;
     Ok(other)
 }
 
 /// Only the leader sends snapshots, so a shadow that only a follower reaches gives up. It deletes its own files alone.
 pub fn unreachable(world: &World) -> Result {
     let flags = ["--election-timeout=3000"];
-    let etcd = member::Cluster::start(&world.etcd, 1, &world.dir.join("leader"), &flags)?;
+    let etcd = world.start_etcd(1, "leader", &flags)?;
     let _follower = add_voter(world, &etcd.endpoints(), &flags)?;
     // The socket's path is relative to the directory of the follower and the shadow.
-    let mut shadow = world.shadow(&etcd, "--listen-peer-urls=unix://shadow:1");
+    let mut shadow = Shadow::learner(world, &etcd, "--listen-peer-urls=unix://shadow:1");
     shadow.line = shadow.line.replace(&format!("http://{}", shadow.peer), "unix://shadow:1");
-    let files = world.dir.join("dolmen-shadow/member");
+    let files = world.dir().join("dolmen-shadow/member");
     run::make_dir(&files)?;
     run::write(&files.with_file_name("shadow-report"), "")?;
     run::write(&files.join("store.old"), "the operator's")?;
@@ -53,13 +55,13 @@ pub fn unreachable(world: &World) -> Result {
     contains(&process.log(), "does not connect to the shadow")?;
     ensure(files.join("store.old").exists(), "it has deleted the operator's file")?;
     ensure(["store", "wal", "acked-0"].iter().all(|name| !files.join(name).exists()), "it has left its data")?;
-    world.has_members(&etcd, 2)
+    has_members(world, &etcd, 2)
 }
 
 /// etcd exits when a peer answers 403 or 410. A shadow on an outdated data directory must not cause that.
 pub fn stops_nobody(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &["--max-learners=2", "--log-level=debug"])?;
-    let (endpoint, shadow) = (etcd.endpoints(), world.shadow(&etcd, "--max-learners=2"));
+    let mut etcd = world.start_etcd(1, "", &["--max-learners=2", "--log-level=debug"])?;
+    let (endpoint, shadow) = (etcd.endpoints(), Shadow::learner(world, &etcd, "--max-learners=2"));
     let _process = shadow.start()?;
     // The shadow now gets the messages for another ID.
     let (cluster, other) = add_learner(world, &endpoint, &shadow.peer.replace(':', ":0"))?;
@@ -68,7 +70,7 @@ pub fn stops_nobody(world: &World) -> Result {
     })?;
     ensure(etcd.runs(0), "etcd has exited")?;
 
-    world.ctl(&endpoint, &format!("member remove {other:x}"))?;
+    run_ctl(world, &endpoint, &format!("member remove {other:x}"))?;
     shadow.ctl("get caught-up")?;
     wait::until(TIMEOUT, || contains(&open_stream(&shadow.peer, cluster, other).map_err(|it| it.to_string())?, "404"))
 }
@@ -86,14 +88,14 @@ fn open_stream(peer: &str, cluster: u64, from: u64) -> std::io::Result<String> {
 /// Before 3.5.20, a promoted member stays a learner in etcd's database, and so in its snapshots.
 pub fn roles_from_snapshot(world: &World) -> Result {
     let flags = ["--snapshot-count=100", "--unsafe-no-fsync", "--election-timeout=3000"];
-    let etcd = world.etcd(1, &flags)?;
+    let etcd = world.start_etcd(1, "", &flags)?;
     let endpoint = etcd.endpoints();
     let _other = add_voter(world, &endpoint, &flags)?;
     // More than the log keeps.
     for _ in 0..5200 {
         member::post(&endpoint, "/v3/kv/put", r#"{"key":"a2V5"}"#).ok_or("etcd does not answer")?;
     }
-    let shadow = world.shadow(&etcd, "");
+    let shadow = Shadow::learner(world, &etcd, "");
     let process = shadow.start()?;
     contains(&process.log(), "database snapshot")?;
     let list = shadow.ctl("member list")?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use super::{TIMEOUT, World, contains, ensure};
+use super::{TIMEOUT, World, contains, ensure, run_ctl};
 use crate::go::GoBinary;
 use crate::hostile::disk::Small;
 use crate::member::{self, Cluster};
@@ -21,7 +21,7 @@ impl Rollout<'_> {
     fn write(&mut self, member: usize) -> Result {
         self.written += 1;
         let put = format!("ctl --endpoints={} put key/{} value", self.cluster.client(member), self.written);
-        wait::until(TIMEOUT, || self.world.dolmen(&put)).map(drop)
+        wait::until(TIMEOUT, || self.world.text(&put)).map(drop)
     }
 
     fn replace(&mut self, member: usize, program: &Path, export: bool) -> Result {
@@ -30,9 +30,9 @@ impl Rollout<'_> {
         self.write((member + 1) % 3)?;
         if export {
             let data = self.cluster.data(member);
-            self.world.dolmen(&format!("utl export --data-dir=m{member} --to=export"))?;
+            self.world.text(&format!("utl export --data-dir=m{member} --to=export"))?;
             run::remove(data)?;
-            std::fs::rename(self.world.dir.join("export"), data).map_err(|error| error.to_string())?;
+            std::fs::rename(self.world.dir().join("export"), data).map_err(|error| error.to_string())?;
         }
         self.cluster.set_program_of(member, program);
         self.cluster.restart().map(drop)
@@ -46,7 +46,9 @@ impl Rollout<'_> {
 
     fn downgrade(&mut self, version: &str, program: &Path, export: bool) -> Result {
         // The previous downgrade ends a few seconds after its last member was replaced.
-        wait::until(TIMEOUT, || self.world.ctl(&self.cluster.endpoints(), &format!("downgrade enable {version}")))?;
+        wait::until(TIMEOUT, || {
+            run_ctl(self.world, &self.cluster.endpoints(), &format!("downgrade enable {version}"))
+        })?;
         self.wait_for_storage(version)?;
         (0..3).try_for_each(|member| self.replace(member, program, export))?;
         self.check()
@@ -55,51 +57,51 @@ impl Rollout<'_> {
     /// All members have all writes, and the same hash.
     fn check(&self) -> Result {
         for member in 0..3 {
-            let keys = self.world.ctl(self.cluster.client(member), "get key/ --prefix --keys-only")?;
+            let keys = run_ctl(self.world, self.cluster.client(member), "get key/ --prefix --keys-only")?;
             ensure(keys.split_whitespace().count() == self.written, keys)?;
         }
-        let hashes = self.world.ctl(&self.cluster.endpoints(), "endpoint hashkv")?;
+        let hashes = run_ctl(self.world, &self.cluster.endpoints(), "endpoint hashkv")?;
         ensure(hashes.lines().map(|line| line.split(',').nth(1)).collect::<BTreeSet<_>>().len() == 1, &hashes)
     }
 }
 
 pub fn to_3_6(world: &World) -> Result {
-    let mut rollout = Rollout { world, cluster: Cluster::start(&world.server, 3, &world.dir, &[])?, written: 0 };
+    let mut rollout = Rollout { world, cluster: world.start(3, "", &[])?, written: 0 };
     rollout.wait_for_storage("3.7")?;
-    rollout.downgrade("3.6", &world.etcd, true)
+    rollout.downgrade("3.6", &world.go_etcd(), true)
 }
 
 /// One member and back, then all members and back.
 pub fn to_3_5(world: &World) -> Result {
-    let mut rollout = Rollout { world, cluster: world.etcd(3, &[])?, written: 0 };
+    let mut rollout = Rollout { world, cluster: world.start_etcd(3, "", &[])?, written: 0 };
     rollout.replace(0, &world.server, false)?;
-    rollout.replace(0, &world.etcd, true)?;
+    rollout.replace(0, &world.go_etcd(), true)?;
     rollout.check()?;
     (0..3).try_for_each(|member| rollout.replace(member, &world.server, false))?;
     rollout.wait_for_storage("3.7")?;
     rollout.downgrade("3.6", &GoBinary::Etcd36.build()?, true)?;
-    rollout.downgrade("3.5", &world.etcd, false)
+    rollout.downgrade("3.5", &world.go_etcd(), false)
 }
 
 /// The page's commands, where the data directory is a mount point, and its owner may write nowhere else.
 pub fn on_a_dedicated_disk(world: &World) -> Result {
-    let Some(_disk) = Small::mount(&world.dir.join("m0"))? else {
+    let Some(_disk) = Small::mount(&world.dir().join("m0"))? else {
         run::skip("the way back on a dedicated disk", "this user may not mount a file system");
         return Ok(());
     };
-    let mut cluster = Cluster::start(&world.server, 1, &world.dir, &[])?;
-    world.ctl(&cluster.endpoints(), "put key kept")?;
+    let mut cluster = world.start(1, "", &[])?;
+    run_ctl(world, &cluster.endpoints(), "put key kept")?;
     cluster.stop();
     let blocks = operations::blocks(&run::read(&run::root().join("docs/guide/return-to-etcd.md"))?);
     let line = blocks.first().ok_or("the page has no commands")?.line("runuser")?;
     let line = line.trim_end_matches(" && systemctl enable --now etcd");
     let line = line.replace("-u etcd -- dolmen", "-u nobody -- ./dolmen").replace("/var/lib/etcd/default", "m0");
-    std::fs::copy(&world.server, world.dir.join("dolmen")).map_err(|error| error.to_string())?;
+    std::fs::copy(world.dolmen(), world.dir().join("dolmen")).map_err(|error| error.to_string())?;
     let script =
         format!("PATH=$PATH:/usr/sbin; chmod 755 . && chown -R nobody m0 && {line} >&2 && find m0 ! -user nobody");
-    let foreign = run::text(Command::new("sh").args(["-c", &script]).current_dir(&world.dir))?;
+    let foreign = run::text(Command::new("sh").args(["-c", &script]).current_dir(world.dir()))?;
     ensure(foreign.is_empty(), format!("etcd's user does not own {foreign}"))?;
-    cluster.set_program(&world.etcd);
+    cluster.set_program(&world.go_etcd());
     cluster.restart()?;
-    contains(&world.ctl(&cluster.endpoints(), "get key")?, "kept")
+    contains(&run_ctl(world, &cluster.endpoints(), "get key")?, "kept")
 }

@@ -10,7 +10,7 @@ use dolmen_harness::process::Process;
 use crate::member::{self, Cluster};
 use crate::recovery::client::Client;
 use crate::run::{self, Result, Scratch};
-use crate::tls::Authority;
+use crate::tls::{self, Authority};
 use crate::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,9 +43,10 @@ impl Deployment {
         let (scratch, ports) = (Scratch::new("soak")?, member::free_ports(9)?);
         let (dir, repository) = (&scratch.dir, scratch.dir.join("backups"));
         ["etcd", "etcdctl"].iter().try_for_each(|name| run::place(server, &dir.join(name)))?;
-        let authority = Authority::create(dir).map_err(|error| error.to_string())?;
+        let authority = Authority::create(dir)?;
         let tunnels = |protocol, user| -> Result<Vec<String>> {
-            let open = |ports: &[u16]| authority.tunnel(ports[0], protocol, user).map_err(|error| error.to_string());
+            let open =
+                |ports: &[u16]| tls::tunnel(&authority, ports[0], protocol, user).map_err(|error| error.to_string());
             ports.chunks(3).map(open).collect()
         };
         let (grpc, gateways) = (tunnels("h2", Some(USER))?, tunnels("http/1.1", None)?);

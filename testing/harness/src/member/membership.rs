@@ -16,10 +16,23 @@ impl Cluster {
     /// # Errors
     /// The cluster refuses, or the program cannot be started.
     pub fn add_learner(&mut self) -> Result<usize> {
+        self.add(true)
+    }
+
+    /// Like [`Cluster::add_learner`], for a voter, and waits until it is ready.
+    ///
+    /// # Errors
+    /// Also if it does not get ready.
+    pub fn add_voter(&mut self) -> Result {
+        let voter = self.add(false)?;
+        self.wait_one(voter)
+    }
+
+    fn add(&mut self, is_learner: bool) -> Result<usize> {
         let (ports, first) = (free_ports(2)?, &self.members[0]);
         let (name, client) = (format!("m{}", ports[0]), format!("127.0.0.1:{}", ports[0]));
         let (peer, data) = (format!("http://127.0.0.1:{}", ports[1]), first.data.with_file_name(&name));
-        self.change("add", &format!(r#"{{"peerURLs":["{peer}"],"isLearner":true}}"#))?;
+        self.change("add", &format!(r#"{{"peerURLs":["{peer}"],"isLearner":{is_learner}}}"#))?;
         let others =
             self.members.iter().map(|one| format!("{}={},", one.flag("--name"), one.flag("--listen-peer-urls")));
         let flags = [
@@ -46,9 +59,9 @@ impl Cluster {
             process: None,
             machine,
         });
-        let learner = self.members.len() - 1;
-        flags.iter().for_each(|(name, value)| self.set_flag(learner, name, value));
-        self.spawn_one(learner).map(|()| learner)
+        let added = self.members.len() - 1;
+        flags.iter().for_each(|(name, value)| self.set_flag(added, name, value));
+        self.spawn_one(added).map(|()| added)
     }
 
     /// Makes a running learner a voter.

@@ -8,10 +8,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{TLS, compared_to, count, equals, etcd_with_tls, revision, shadow};
-use crate::member::Cluster;
 use crate::run::{self, Result};
 use crate::runner;
-use crate::shadow::{World, ensure};
+use crate::shadow::{World, ensure, run_ctl};
 
 const MAX_CPU_RATIO: f64 = 1.1;
 
@@ -24,7 +23,7 @@ pub fn load(program: &Path, line: &str) -> Result<Value> {
 pub fn replay(world: &World) -> Result {
     let program = runner::load_program();
     let replay = |name: &str, flags: &str, has_shadow: bool| {
-        let mut etcd = Cluster::start(&world.etcd, 3, &world.dir.join(name), &["--election-timeout=5000"])?;
+        let mut etcd = world.start_etcd(3, name, &["--election-timeout=5000"])?;
         // So that all runs have the same leader.
         etcd.put_leader_last()?;
         let endpoints = etcd.endpoints();
@@ -64,7 +63,8 @@ pub fn stalled(world: &World) -> Result {
     }
     let nft = |rules: &str| run::text(Command::new("nft").arg(rules));
     for fault in ["no", "frozen", "unplugged"] {
-        run::remove(&world.dir).and_then(|()| run::make_dir(&world.dir))?;
+        let left = ["m0", "dolmen-shadow"].map(|name| world.dir().join(name));
+        left.iter().filter(|dir| dir.exists()).try_for_each(|dir| run::remove(dir))?;
         let ports = free_ports(4)?;
         let (secure, plain) = (format!("https://127.0.0.1:{}", ports[0]), format!("127.0.0.1:{}", ports[3]));
         let etcd = etcd_with_tls(world, &ports[..3], &[&format!("--listen-client-urls={secure},http://{plain}")])?;
@@ -82,7 +82,7 @@ pub fn stalled(world: &World) -> Result {
         ensure(puts["errors"] == json!(0), &puts)?;
         let (cpu, memory) = ((etcd.cpu_us() - before) / 1e6, etcd.anonymous_mib());
         for line in ["compaction --physical 15000", "defrag", "put after 1"] {
-            world.ctl(&plain, line)?;
+            run_ctl(world, &plain, line)?;
         }
         println!("{fault} shadow: etcd took {cpu:.2} s of CPU and {memory:.0} MiB, and was defragmented");
         signal(Signal::CONT);

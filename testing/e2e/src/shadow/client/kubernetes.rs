@@ -12,16 +12,16 @@ use crate::controllers::install;
 use crate::member::Cluster;
 use crate::run::{self, Result};
 use crate::shadow::kubernetes::{delete_namespace, restore, undo_namespace};
-use crate::shadow::{TIMEOUT, World, ensure, features};
+use crate::shadow::{TIMEOUT, World, ensure, features, has_members, run_ctl};
 use crate::wait;
 
 pub fn through_maintenance(world: &World) -> Result {
     let ports = free_ports(9)?;
-    let mut etcd = Cluster::start_at(&world.etcd, &ports, &world.dir, &["--election-timeout=3000"], None)?;
+    let mut etcd = Cluster::start_at(&world.go_etcd(), &ports, world.dir(), &["--election-timeout=3000"], None)?;
     // The control plane only needs the addresses.
-    let addresses = Cluster::prepare(&world.etcd, &ports, &world.dir, &[], None)?;
+    let addresses = Cluster::prepare(&world.go_etcd(), &ports, world.dir(), &[], None)?;
     let flags = ["--etcd-compaction-interval=0"];
-    let mut plane = ControlPlane::start_with(addresses, &world.server, &world.dir.join("plane"), &[], &flags)?;
+    let mut plane = ControlPlane::start_with(addresses, &world.dolmen(), &world.dir().join("plane"), &[], &flags)?;
     install(&mut plane)?;
     let object =
         |n| format!("---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c{n}, labels: {{round: none}}}}\n");
@@ -42,7 +42,7 @@ pub fn through_maintenance(world: &World) -> Result {
 
 fn maintain(world: &World, plane: &ControlPlane, etcd: &mut Cluster, first_peer_port: u16) -> Result {
     let endpoints = etcd.endpoints();
-    let ctl = |line: &str| wait::until(TIMEOUT, || world.ctl(&endpoints, line));
+    let ctl = |line: &str| wait::until(TIMEOUT, || run_ctl(world, &endpoints, line));
     let (members, shadow) = (ctl("member list")?, shadow(world, &endpoints, &backups(world)?.1));
     let writes = || {
         let later = revision(world, &endpoints)?.as_i64().map(|now| now + 20);
@@ -87,11 +87,11 @@ fn maintain(world: &World, plane: &ControlPlane, etcd: &mut Cluster, first_peer_
         revision(world, &shadow.client)?;
         features::plan_and_apply(&shadow, "undo --namespace shop")
     })?;
-    restore(world, plane, &world.dir.join("backups").display().to_string())?;
+    restore(world, plane, &world.dir().join("backups").display().to_string())?;
     let report = equals(&shadow, &endpoints)?;
     let [revision, keys, events, gaps] = ["revision", "keys", "events", "gaps"].map(|name| &report[name]);
     println!("no difference up to revision {revision} in {keys} keys and {events} events; gaps: {gaps}");
     super::count(&report, "gaps", 2)?;
     ensure(report["earlier_timelines"] == json!([]), &report)?;
-    world.has_members(etcd, 3)
+    has_members(world, etcd, 3)
 }

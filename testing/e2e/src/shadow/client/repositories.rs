@@ -8,7 +8,7 @@ use dolmen_harness::process::Process;
 
 use super::{backups, compact, revision, shadow};
 use crate::run::{self, Result};
-use crate::shadow::{Shadow, TIMEOUT, World, contains, ensure, refused};
+use crate::shadow::{Shadow, TIMEOUT, World, contains, ensure, refused, run_ctl};
 use crate::wait;
 
 const RECIPIENT: &str = "age12y3lz5nt3pdvn45jesweqkqgx6zx8249feavunmqucwk75ulh44ql8jz3c";
@@ -23,10 +23,10 @@ fn rename(from: &Path, to: &Path) -> Result {
 
 /// Each shadow begins with an empty directory. Only one that follows the same history takes over `latest`.
 pub fn new_directory(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &[])?;
-    let (endpoint, dir) = (etcd.endpoints(), world.dir.display());
+    let mut etcd = world.start_etcd(1, "", &[])?;
+    let (endpoint, dir) = (etcd.endpoints(), world.dir().display());
     let flags = format!("--backup-repo={dir}/plain,{dir}/sealed?encrypt-to={RECIPIENT} --backup-rpo=1s");
-    let ctl = |lines: &[&str]| lines.iter().try_for_each(|line| world.ctl(&endpoint, line).map(drop));
+    let ctl = |lines: &[&str]| lines.iter().try_for_each(|line| run_ctl(world, &endpoint, line).map(drop));
     let shadow = shadow(world, &endpoint, &flags);
     let follow = |lines: &[&str]| {
         let mut process = shadow.start()?;
@@ -37,7 +37,7 @@ pub fn new_directory(world: &World) -> Result {
         ctl(lines)?;
         revision(world, &shadow.client)?;
         process.stop(TIMEOUT)?;
-        run::remove(&world.dir.join("dolmen-shadow"))
+        run::remove(&world.dir().join("dolmen-shadow"))
     };
     let has_conflict = |repository: &str, expected: bool| {
         let list = world.json(&format!("backup timeline list --repo={repository}"))?.to_string();
@@ -66,41 +66,41 @@ pub fn new_directory(world: &World) -> Result {
 
     // The cluster moves to Dolmen, and makes its own backups.
     etcd.stop();
-    run::copy_tree(etcd.data(0), &world.dir.join("migrated"))?;
+    run::copy_tree(etcd.data(0), &world.dir().join("migrated"))?;
     let [client, peer] = free().map(|address| format!("http://{address}"));
     let mut serve = world.command(&format!(
         "serve --data-dir=migrated --listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={peer} \
          --backup-repo={dir}/plain --backup-rpo=1s"
     ));
-    let mut member = Process::spawn(&mut serve, &world.dir.join("migrated.log"))?;
+    let mut member = Process::spawn(&mut serve, &world.dir().join("migrated.log"))?;
     member.wait_for_log(TIMEOUT, "the cluster's timeline is known")?;
-    world.ctl(&client, "put key 4")?;
+    run_ctl(world, &client, "put key 4")?;
     wait::until(TIMEOUT, || restores("latest", 10))?;
     member.stop(TIMEOUT)?;
 
     // A new cluster with the same ID and the same first write, which is behind, ahead, or also compacted.
     for (writes, compacts) in [(1, false), (12, false), (12, true)] {
-        run::copy_tree(&world.dir.join("plain"), &world.dir.join("saved"))?;
+        run::copy_tree(&world.dir().join("plain"), &world.dir().join("saved"))?;
         etcd.kill();
         run::remove(etcd.data(0))?;
         etcd.restart()?;
         ctl(&["put fixed 1"]).and(ctl(&vec!["put other 1"; writes]))?;
         compacts.then(|| compact(world, &endpoint)).transpose()?;
         follow(&[])?;
-        refused(world.dolmen("restore latest --repo=plain --plan"), "timeline")?;
-        run::remove(&world.dir.join("plain"))?;
-        rename(&world.dir.join("saved"), &world.dir.join("plain"))?;
+        refused(world.text("restore latest --repo=plain --plan"), "timeline")?;
+        run::remove(&world.dir().join("plain"))?;
+        rename(&world.dir().join("saved"), &world.dir().join("plain"))?;
     }
     Ok(())
 }
 
 /// A repository hangs, and is out of reach during a start. The verdict follows its state, without a new base.
 pub fn behind(world: &World) -> Result {
-    let etcd = world.etcd(1, &[])?;
+    let etcd = world.start_etcd(1, "", &[])?;
     let shadow = shadow(world, &etcd.endpoints(), &backups(world)?.1);
     let mut process = shadow.start()?;
     is_well(&shadow)?;
-    let [marker, saved, pipe] = ["backups/repo.json", "saved", "pipe"].map(|name| world.dir.join(name));
+    let [marker, saved, pipe] = ["backups/repo.json", "saved", "pipe"].map(|name| world.dir().join(name));
     // Opening a pipe waits for a writer.
     run::text(Command::new("mkfifo").arg(&pipe))?;
     run::text(Command::new("ln").arg(&marker).arg(&saved))?;
@@ -108,15 +108,15 @@ pub fn behind(world: &World) -> Result {
     std::thread::sleep(std::time::Duration::from_secs(35));
     shadow.ctl("backup status").map_err(|error| format!("a quiet cluster is not behind: {error}"))?;
 
-    world.ctl(&etcd.endpoints(), "put key 1")?;
+    run_ctl(world, &etcd.endpoints(), "put key 1")?;
     wait::until(TIMEOUT, || refused(shadow.ctl("backup status"), "BEHIND"))?;
-    refused(world.dolmen(&format!("shadow report --endpoints={}", shadow.client)), "cannot be restored yet")?;
+    refused(world.text(&format!("shadow report --endpoints={}", shadow.client)), "cannot be restored yet")?;
     rename(&saved, &marker)?;
     std::fs::File::options().read(true).write(true).open(&pipe).map_err(|error| error.to_string())?;
     is_well(&shadow)?;
 
     process.stop(TIMEOUT)?;
-    let repository = world.dir.join("backups");
+    let repository = world.dir().join("backups");
     rename(&repository, &saved)?;
     std::os::unix::fs::symlink(&repository, &repository).map_err(|error| error.to_string())?;
     let _process = shadow.start()?;
@@ -129,8 +129,8 @@ pub fn behind(world: &World) -> Result {
 
 /// Without an archive, no write to the repository reveals that the shadow is cut off.
 pub fn cut_off(world: &World) -> Result {
-    let mut etcd = world.etcd(1, &[])?;
-    let shadow = shadow(world, &etcd.endpoints(), &backups(world)?.1.replace("rpo=1s", "rpo=0"));
+    let mut etcd = world.start_etcd(1, "", &[])?;
+    let shadow = shadow(world, &world.entry(&etcd), &backups(world)?.1.replace("rpo=1s", "rpo=0"));
     let _process = shadow.start()?;
     is_well(&shadow)?;
     etcd.kill();

@@ -1,29 +1,32 @@
 //! A client of the members' HTTP routes, in the setting of a [`World`].
 //!
-//! The JSON gateway does not take the name in a certificate, so with TLS this logs in as the user root.
+//! The JSON gateway does not take the name in a certificate, so with users this always logs in as root. It calls each
+//! member at its own address, whatever the route of the setting.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Value, json};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use super::setup::PASSWORD;
-use crate::hostile::World;
+use super::{PASSWORD, World};
 use crate::member;
-use crate::run::{self, Result};
-use crate::tls::Authority;
+use crate::run::Result;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Tls {
-    config: Arc<ClientConfig>,
+trait Stream: Read + Write {}
+
+impl<S: Read + Write> Stream for S {}
+
+#[derive(Default)]
+pub(super) struct Client {
+    tls: Option<Arc<ClientConfig>>,
     /// The last token of each address.
     tokens: Mutex<BTreeMap<String, String>>,
 }
@@ -31,9 +34,9 @@ pub(super) struct Tls {
 impl World {
     /// Like [`member::get`], as the user root.
     pub fn get(&self, address: &str, path: &str) -> Option<String> {
-        let Some(tls) = &self.setup.tls else { return member::get(address, path) };
+        let Some(client) = &self.setup.client else { return member::get(address, path) };
         let login = format!("Basic {}", BASE64_STANDARD.encode(format!("root:{PASSWORD}")));
-        tls.send(address, &format!("GET {path}"), &login, "")
+        client.send(address, &format!("GET {path}"), &login, "")
     }
 
     /// Calls a method of the JSON gateway, such as `kv/put`, as the user root. An error has the whole response.
@@ -44,8 +47,8 @@ impl World {
     /// Like [`World::call`], for a request that is too large to be serialized each time.
     pub fn call_with_text(&self, address: &str, method: &str, request: &str) -> Result<Value> {
         let path = format!("/v3/{method}");
-        let response = match &self.setup.tls {
-            Some(tls) => tls.post(address, &path, request),
+        let response = match &self.setup.client {
+            Some(client) => client.post(address, &path, request),
             None => member::post(address, &path, request),
         };
         let response = response.unwrap_or_default();
@@ -55,30 +58,23 @@ impl World {
     /// Opens a watch as the user root, and returns its connection once the response has begun. A read of that fails
     /// after 30 s without data.
     pub fn watch(&self, address: &str, create_request: &Value) -> Result<Box<dyn Read>> {
-        // With TLS, this also gets a token.
+        // With users, this also gets a token.
         self.call(address, "kv/range", &json!({"key": "AA==", "serializable": true}))?;
-        let token = self.setup.tls.as_ref().map(|tls| tls.token(address)).unwrap_or_default();
+        let anonymous = Client::default();
+        let client = self.setup.client.as_ref().unwrap_or(&anonymous);
         let body = json!({"create_request": create_request}).to_string();
-        let request = request("POST /v3/watch HTTP/1.1", address, &token, &body);
+        let request = request("POST /v3/watch HTTP/1.1", address, &client.token(address), &body);
         let open = || -> Option<Box<dyn Read>> {
-            let mut response: Box<dyn Read> = match &self.setup.tls {
-                Some(tls) => Box::new(send(tls.connect(address, WATCH_TIMEOUT)?, &request)?),
-                None => Box::new(send(connect(address, WATCH_TIMEOUT)?, &request)?),
-            };
+            let mut response: Box<dyn Read> = send(client.connect(address, WATCH_TIMEOUT)?, &request)?;
             response.read_exact(&mut [0]).ok().map(|()| response)
         };
         open().ok_or_else(|| format!("cannot watch at {address}"))
     }
 }
 
-impl Tls {
-    /// Writes the certificates of a setting to `dir`.
-    pub(super) fn create(dir: &Path) -> crate::tls::Result<Self> {
-        run::make_dir(dir)?;
-        let authority = Authority::create(dir)?;
-        authority.write(dir, "server", "member")?;
-        authority.write(dir, "root", "root")?;
-        Ok(Self { config: authority.client("http/1.1", None)?, tokens: Mutex::default() })
+impl Client {
+    pub(super) fn new(tls: Option<Arc<ClientConfig>>) -> Self {
+        Self { tls, tokens: Mutex::default() }
     }
 
     /// Empty before the first login.
@@ -105,9 +101,12 @@ impl Tls {
         self.send(address, &line, token, body)
     }
 
-    fn connect(&self, address: &str, timeout: Duration) -> Option<StreamOwned<ClientConnection, TcpStream>> {
-        let connection = ClientConnection::new(self.config.clone(), "localhost".try_into().ok()?).ok()?;
-        Some(StreamOwned::new(connection, connect(address, timeout)?))
+    fn connect(&self, address: &str, timeout: Duration) -> Option<Box<dyn Stream>> {
+        let socket = TcpStream::connect(address).ok()?;
+        socket.set_nodelay(true).and(socket.set_read_timeout(Some(timeout))).ok()?;
+        let Some(tls) = &self.tls else { return Some(Box::new(socket)) };
+        let connection = ClientConnection::new(tls.clone(), "localhost".try_into().ok()?).ok()?;
+        Some(Box::new(StreamOwned::new(connection, socket)))
     }
 
     fn send(&self, address: &str, line: &str, authorization: &str, body: &str) -> Option<String> {
@@ -118,12 +117,6 @@ impl Tls {
         let _reset = stream.read_to_end(&mut response);
         Some(String::from_utf8_lossy(&response).into_owned())
     }
-}
-
-fn connect(address: &str, timeout: Duration) -> Option<TcpStream> {
-    let socket = TcpStream::connect(address).ok()?;
-    socket.set_nodelay(true).and(socket.set_read_timeout(Some(timeout))).ok()?;
-    Some(socket)
 }
 
 fn send<S: Write>(mut stream: S, request: &str) -> Option<S> {

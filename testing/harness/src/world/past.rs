@@ -4,17 +4,22 @@ use std::process::Command;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use dolmen_harness::setting::Value;
 use serde_json::json;
 
-use super::setup::PASSWORD;
-use crate::hostile::World;
+use super::World;
 use crate::member::{Cluster, free_ports};
 use crate::run::{self, Result};
+use crate::setting::Value;
 use crate::wait;
 
 /// The prefix of the keys that the past leaves, except for one with a lease.
 pub const PAST_KEYS: &str = "~past/";
+/// The only prefix that the caller `tenant` may read and write.
+pub const TENANT_KEYS: &str = "/tenant/";
+/// Of all users.
+pub const PASSWORD: &str = "a-password-of-the-setting";
+/// The user and the role of the caller `tenant`.
+pub const TENANT: &str = "tenant";
 
 const PATIENCE: Duration = Duration::from_secs(90);
 const WRITES: usize = 60;
@@ -38,7 +43,7 @@ struct Past<'a> {
 /// Gives the first `count` members their data, and leaves them stopped. The next start imports or upgrades it.
 pub fn create(world: &World, cluster: &mut Cluster, count: usize) -> Result {
     let setting = world.setup.setting;
-    if count == 0 || [Value::Plain, Value::Founded, Value::New].into_iter().all(|value| setting.has(value)) {
+    if count == 0 || setting.has(Value::Founded) && setting.has(Value::New) && !setting.has_users() {
         return Ok(());
     }
     if setting.has(Value::Migrated) {
@@ -52,7 +57,7 @@ pub fn create(world: &World, cluster: &mut Cluster, count: usize) -> Result {
     let mut past = Past { world, cluster, count };
     past.start()?;
     past.ctl(&format!("put {PAST_KEYS}first 1"))?;
-    if setting.is_secured() {
+    if setting.has_users() {
         past.enable_users()?;
     }
     if setting.has(Value::Aged) {
@@ -94,11 +99,18 @@ impl Past<'_> {
     fn enable_users(&self) -> Result {
         self.ctl(&format!("user add root:{PASSWORD}"))?;
         self.ctl("user grant-role root root")?;
-        self.ctl(&format!("user add app:{PASSWORD}"))?;
-        self.ctl("role add app")?;
-        self.ctl(&format!("role grant-permission app --prefix readwrite {PAST_KEYS}"))?;
-        self.ctl("user grant-role app app")?;
+        self.add_user("app", PAST_KEYS)?;
+        if self.world.setup.setting.has(Value::Tenant) {
+            self.add_user(TENANT, TENANT_KEYS)?;
+        }
         self.ctl("auth enable").map(drop)
+    }
+
+    fn add_user(&self, name: &str, prefix: &str) -> Result {
+        self.ctl(&format!("user add {name}:{PASSWORD}"))?;
+        self.ctl(&format!("role add {name}"))?;
+        self.ctl(&format!("role grant-permission {name} --prefix readwrite {prefix}"))?;
+        self.ctl(&format!("user grant-role {name} {name}")).map(drop)
     }
 
     fn age(&mut self) -> Result {
