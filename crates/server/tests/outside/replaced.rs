@@ -1,89 +1,25 @@
 //! A member that was replaced has no past. It gets that from another one, and can then tell it alone.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dolmen_client::history::{Change, ChangesRequest, Moment};
 use dolmen_client::{Client, Config};
+use dolmen_harness::member::Cluster;
+use dolmen_harness::setting::{Setting, Value};
+use dolmen_harness::world::World;
 
-use crate::server::{PATIENCE, Port, Server, Start};
+use crate::outputs::PROGRAM;
+use crate::server::{PATIENCE, wait_for};
 
-fn tool(words: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_dolmen")).args(words).output().expect("the tool starts");
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-/// Members by name and peer URL, and where their data is.
-pub struct Cluster {
-    scratch: tempfile::TempDir,
-    members: Vec<(String, String)>,
-    pub servers: Vec<Server>,
-    /// Given to every member.
-    flags: Vec<String>,
-}
-
-impl Cluster {
-    /// Begins with a snapshot, so that whoever joins gets one, too: there is no log from the first entry on.
-    pub fn new(more: &[&str]) -> Self {
-        let scratch = tempfile::tempdir().expect("a directory");
-        let at = |name: &str| scratch.path().join(name).display().to_string();
-        let mut first = Start::on(Path::new(&at("first"))).spawn();
-        first.wait_until_ready();
-        let endpoint = first.client[0].address.to_string();
-        tool(&["ctl", "--endpoints", &endpoint, "put", "old", "x"]);
-        tool(&["ctl", "--endpoints", &endpoint, "snapshot", "save", &at("snapshot.db")]);
-        drop(first);
-        let (ports, data) = (Port::free(), at("m0"));
-        let url = format!("http://{}", ports[2].address);
-        let cluster = format!("m0={url}");
-        let words = ["utl", "snapshot", "restore", &at("snapshot.db"), "--data-dir", &data, "--name", "m0"];
-        tool(&[&words[..], &["--initial-cluster", &cluster, "--initial-advertise-peer-urls", &url]].concat());
-        let mut server = {
-            // Members are added right after one another.
-            let flags = [&["--name", "m0", "--strict-reconfig-check=false"], more].concat();
-            Start { flags: &flags, ports: Some(ports), ..Start::on(Path::new(&data)) }.spawn()
-        };
-        server.wait_until_ready();
-        let flags = more.iter().map(ToString::to_string).collect();
-        Self { scratch, members: vec![("m0".into(), url)], servers: vec![server], flags }
-    }
-
-    pub fn endpoint(&self, at: usize) -> String {
-        self.servers[at].client[0].address.to_string()
-    }
-
-    pub fn ctl(&self, words: &[&str]) -> String {
-        tool(&[&["ctl", "--endpoints", &self.endpoint(0)], words].concat())
-    }
-
-    pub fn data(&self, name: &str) -> PathBuf {
-        self.scratch.path().join(name)
-    }
-
-    pub fn join(&mut self, name: &str) {
-        let ports = Port::free();
-        let url = format!("http://{}", ports[2].address);
-        self.ctl(&["member", "add", name, "--peer-urls", &url]);
-        self.members.push((name.into(), url));
-        let cluster: Vec<String> = self.members.iter().map(|(name, url)| format!("{name}={url}")).collect();
-        let flags = ["--name", name, "--initial-cluster-state", "existing", "--initial-cluster", &cluster.join(",")];
-        let flags: Vec<&str> = flags.into_iter().chain(self.flags.iter().map(String::as_str)).collect();
-        let mut server = Start { flags: &flags, ports: Some(ports), ..Start::on(&self.data(name)) }.spawn();
-        server.wait_until_ready();
-        self.servers.push(server);
-    }
-
-    /// Ends a member and takes it out of the cluster.
-    fn remove(&mut self, name: &str) {
-        let at = self.members.iter().position(|member| member.0 == name).expect("a member");
-        self.servers.remove(at).kill();
-        self.members.remove(at);
-        let listed = self.ctl(&["member", "list"]);
-        let line = listed.lines().find(|line| line.contains(name)).expect("it is listed");
-        self.ctl(&["member", "remove", line.split(',').next().expect("an id")]);
-    }
+/// One member that is restored from a snapshot at revision 2. Whoever joins it gets a snapshot too, because there is no
+/// log from the first entry on. No other test may have the same `name`.
+pub fn restored(name: &str, flags: &[&str]) -> (World, Cluster) {
+    let setting = Setting::default().with(Value::Restored);
+    let world = World::new(PROGRAM.as_ref(), name, true).and_then(|world| world.with(setting)).expect("a world");
+    // Members are added right after one another.
+    let flags = [&["--strict-reconfig-check=false", "--log-level=info"], flags].concat();
+    let cluster = world.start(1, "cluster", &flags).expect("a member");
+    (world, cluster)
 }
 
 /// All that a member can tell of everything.
@@ -100,38 +36,33 @@ async fn past(endpoint: &str, from: i64) -> Result<Vec<Change>, dolmen_client::E
 
 #[tokio::test]
 async fn a_replaced_member_copies_the_history_from_another() {
-    let mut cluster = Cluster::new(&[]);
-    cluster.join("m1");
-    cluster.join("m2");
-    let client = Client::connect(Config::new([cluster.endpoint(0)])).await.expect("a client");
+    let (world, mut cluster) = restored("replaced", &[]);
+    cluster.add_voter().expect("a new member");
+    cluster.add_voter().expect("a new member");
+    let client = Client::connect(Config::new([cluster.client(0).to_owned()])).await.expect("a client");
     let mut revisions = Vec::new();
     for at in 0..150 {
         // Several pages of it.
         let put = client.put(format!("key{}", at % 7), format!("{at}").repeat(10_000)).await.expect("a write");
         revisions.push(put.header.expect("a header").revision);
     }
-    cluster.ctl(&["del", "key3"]);
+    world.run(&cluster, &["del", "key3"]).ok();
     let last = revisions[149] + 1;
-    cluster.ctl(&["compact", "--physical", &last.to_string()]);
-    cluster.remove("m2");
-    cluster.join("m3");
+    world.run(&cluster, &["compact", "--physical", &last.to_string()]).ok();
+    cluster.remove(2).expect("a removal");
+    cluster.add_voter().expect("a new member");
 
-    let known = past(&cluster.endpoint(0), revisions[0]).await.expect("the past");
+    let known = past(cluster.client(0), revisions[0]).await.expect("the past");
     assert!(known.len() == 151 && known.iter().all(|change| change.time > 0), "{}", known.len());
     let begin = Instant::now();
     for restart in [false, true] {
         if restart {
-            let mut server = cluster.servers.pop().expect("a server");
-            server.kill();
-            let flags = ["--name", "m3"];
-            let mut server =
-                Start { flags: &flags, ports: Some(server.ports()), ..Start::on(&cluster.data("m3")) }.spawn();
-            server.wait_until_ready();
-            cluster.servers.push(server);
+            cluster.kill_one(2);
+            cluster.restart().expect("a restart");
         }
-        let log = || cluster.servers[2].log();
+        let log = || cluster.said(2);
         let told = loop {
-            match past(&cluster.endpoint(2), revisions[0]).await {
+            match past(cluster.client(2), revisions[0]).await {
                 Ok(told) if told.iter().all(|change| change.author.is_some()) => break told,
                 Ok(_) => assert!(begin.elapsed() < PATIENCE, "authors are missing: {}", log()),
                 // Killed before all of it is on the disk, it copies again.
@@ -147,9 +78,9 @@ async fn a_replaced_member_copies_the_history_from_another() {
             (other.map(|(a, b)| (shown(a), shown(b))), log())
         );
         if !restart {
-            cluster.servers[2].wait_until_it_says("copied the history of another member");
+            wait_for("the log of the copy", || log().find("copied the history of another member"));
         }
     }
-    let status = cluster.ctl(&["history", "status"]);
+    let status = world.run(&cluster, &["history", "status"]).ok().stdout;
     assert_eq!(status.lines().count(), 4, "{status}");
 }
