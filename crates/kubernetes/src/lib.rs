@@ -15,4 +15,6 @@ mod value;
 pub use self::key::{COMPACTION_KEY, ObjectKey, is_api_server_key, is_lease};
 pub use self::layout::{DEFAULT_PREFIX, Layout, PREFIXES};
 pub use self::name::Name;
-pub use self::value::{Decoded, Encryption, decode, decompress, is_encrypted, is_plain_object, is_terminating};
+pub use self::value::{
+    Decoded, Encryption, decode, decompress, is_encrypted, is_malformed, is_plain_object, is_terminating,
+};

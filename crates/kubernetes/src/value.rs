@@ -57,6 +57,15 @@ pub fn is_plain_object(value: &[u8]) -> bool {
     [protobuf::MAGIC, cbor::MAGIC, compression::MAGIC, br#"{"apiVersion""#].iter().any(|start| value.starts_with(start))
 }
 
+/// Whether a value begins like an object that is not encrypted, but breaks the rules of its format.
+pub fn is_malformed(value: &[u8]) -> bool {
+    let is_well_formed = |plain: &[u8]| match plain.strip_prefix(protobuf::MAGIC) {
+        Some(envelope) => protobuf::is_well_formed(envelope),
+        None => self_describing(plain).is_some(),
+    };
+    is_plain_object(value) && !compression::decompress(value).is_some_and(|plain| is_well_formed(&plain))
+}
+
 /// Decodes JSON or CBOR, which need no schema.
 fn self_describing(bytes: &[u8]) -> Option<Value> {
     match bytes.strip_prefix(cbor::MAGIC) {

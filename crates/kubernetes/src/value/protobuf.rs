@@ -12,15 +12,42 @@ pub const MAGIC: &[u8] = b"k8s\0";
 
 /// Decodes the envelope that follows [`MAGIC`], and the object in it.
 pub fn decode(envelope: &[u8]) -> Option<Value> {
-    let envelope = split(envelope)?;
-    let type_meta = split(as_bytes(last(&envelope, 1)?)?)?;
-    let text = |number| str::from_utf8(last(&type_meta, number).and_then(as_bytes).unwrap_or_default()).ok();
-    let (api_version, kind) = (text(1)?, text(2)?);
-    let fields = schema::fields(&format!("{api_version}.{kind}")).unwrap_or(schema::ANY_KIND);
-    let mut object = message(as_bytes(last(&envelope, 2)?)?, fields, 0)?;
+    let (api_version, kind, bytes) = open(envelope)?;
+    let mut object = message(bytes, fields_of(api_version, kind), 0)?;
     object.insert("apiVersion".to_owned(), api_version.into());
     object.insert("kind".to_owned(), kind.into());
     Some(object.into())
+}
+
+/// Whether the envelope and every message that the schema knows in it can be taken apart into fields.
+pub fn is_well_formed(envelope: &[u8]) -> bool {
+    open(envelope).is_some_and(|(api_version, kind, bytes)| is_message(bytes, fields_of(api_version, kind), 0))
+}
+
+fn is_message(bytes: &[u8], known: &[Field], depth: usize) -> bool {
+    let fits = |field: &Field, wire: Wire<'_>| match (field.shape, field.of) {
+        (Shape::Map, _) => as_bytes(wire).and_then(split).is_some(),
+        (_, Type::Message(name) | Type::OneOf(name)) => {
+            as_bytes(wire).is_some_and(|inner| is_message(inner, schema::fields(name).unwrap_or_default(), depth + 1))
+        }
+        _ => true,
+    };
+    let is_field = |(number, wire): (u64, Wire<'_>)| {
+        number != 0 && known.iter().find(|field| field.number == number).is_none_or(|field| fits(field, wire))
+    };
+    depth > MAX_DEPTH || split(bytes).is_some_and(|fields| fields.into_iter().all(is_field))
+}
+
+fn fields_of(api_version: &str, kind: &str) -> &'static [Field] {
+    schema::fields(&format!("{api_version}.{kind}")).unwrap_or(schema::ANY_KIND)
+}
+
+/// The version, the kind and the encoded object.
+fn open(envelope: &[u8]) -> Option<(&str, &str, &[u8])> {
+    let envelope = split(envelope)?;
+    let type_meta = split(as_bytes(last(&envelope, 1)?)?)?;
+    let text = |number| str::from_utf8(last(&type_meta, number).and_then(as_bytes).unwrap_or_default()).ok();
+    Some((text(1)?, text(2)?, as_bytes(last(&envelope, 2)?)?))
 }
 
 /// The fields of a message. `None` if it is malformed, or has a group, which [`Fields`] would drop.
@@ -219,6 +246,15 @@ mod tests {
         let levels: Vec<&Value> = std::iter::successors(Some(&object), |level| level.get("#2")).collect();
         assert_eq!(levels.len(), MAX_DEPTH + 2);
         assert!(levels[MAX_DEPTH + 1].is_string());
+    }
+
+    #[test]
+    fn only_a_message_that_the_schema_knows_must_be_well_formed() {
+        let pod = |spec: Vec<u8>| [field(1, [field(1, "v1"), field(2, "Pod")].concat()), field(2, field(2, spec))];
+        assert!(is_well_formed(&pod(field(1, field(1, "volume"))).concat()));
+        assert!(is_well_formed(&pod(field(99, [0xff; 40])).concat()));
+        assert!(!is_well_formed(&pod(field(1, [0xff; 40])).concat()));
+        assert!(!is_well_formed(&pod(field(1, [0; 40])).concat()));
     }
 
     #[test]
