@@ -15,6 +15,7 @@ const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layer {
     Gzip,
+    Zlib,
     Zstd,
     Zip,
     Tar,
@@ -25,6 +26,7 @@ impl fmt::Display for Layer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Gzip => "gzip",
+            Self::Zlib => "zlib",
             Self::Zstd => "zstd",
             Self::Zip => "zip",
             Self::Tar => "tar",
@@ -39,6 +41,8 @@ pub enum Content {
     Xz,
     Bzip2,
     Lz4,
+    /// A database in Go's LZW, which has no header. Gardener's backups can have it.
+    Lzw,
     SevenZip,
     Rar,
     /// lzip, lzop, lzma, snappy or compress.
@@ -69,7 +73,17 @@ impl Content {
         use Content::*;
         matches!(
             self,
-            Xz | Bzip2 | Lz4 | SevenZip | Rar | RareCompression | Base64 | ZipEntry | OpenSsl | Gpg | AgePassphrase
+            Xz | Bzip2
+                | Lz4
+                | Lzw
+                | SevenZip
+                | Rar
+                | RareCompression
+                | Base64
+                | ZipEntry
+                | OpenSsl
+                | Gpg
+                | AgePassphrase
         )
     }
 }
@@ -101,10 +115,14 @@ pub(crate) fn recognize(head: &[u8]) -> Kind {
         // pzstd begins with a skippable frame.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Kind::Layer(Layer::Zstd),
         [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Kind::Layer(Layer::Zip),
+        // `zip -s` marks an archive that it might have split.
+        [b'P', b'K', 7, 8, b'P', b'K', ..] | [b'P', b'K', b'0', b'0', b'P', b'K', ..] => Kind::Layer(Layer::Zip),
         _ if starts("age-encryption.org/") || starts("-----BEGIN AGE ENCRYPTED FILE-----") => Kind::Layer(Layer::Age),
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Kind::Other(Content::Xz),
         [b'B', b'Z', b'h', b'1'..=b'9', 0x31, 0x41, 0x59, ..] => Kind::Other(Content::Bzip2),
         [0x04, 0x22, 0x4d, 0x18, ..] | [0x02, 0x21, 0x4c, 0x18, ..] => Kind::Other(Content::Lz4),
+        // The codes for a database's first bytes, with and without one that clears the table.
+        [0x00, 0x01, 0x08, 0x1c, 0x28, 0x90, ..] | [0x00, 0x04, 0x0e, 0x14, 0x48, ..] => Kind::Other(Content::Lzw),
         [b'7', b'z', 0xbc, 0xaf, 0x27, 0x1c, ..] => Kind::Other(Content::SevenZip),
         _ if starts("Rar!\x1a\x07") => Kind::Other(Content::Rar),
         [b'L', b'Z', b'I', b'P', 1, ..]
@@ -120,6 +138,7 @@ pub(crate) fn recognize(head: &[u8]) -> Kind {
         [4..=16, 0, 0, 0, 0, 0, 0, _, 0x08, 0x04, 0x10, ..] => Kind::Other(Content::WalSegment),
         [0x08, ..] if (0..32).any(|at| has_at(head, at, b"{\"Root\":")) => Kind::Other(Content::RaftSnapshot),
         _ if has_at(head, 16, &BOLT_MAGIC) => Kind::Database,
+        [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] if text(head).is_none() => Kind::Layer(Layer::Zlib),
         _ => text(head).map_or(Kind::Unknown, Kind::Other),
     }
 }

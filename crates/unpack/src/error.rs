@@ -63,6 +63,8 @@ pub enum Limit {
     Header(Layer),
     #[error("is compressed with zstd, with a window of more than 128 MiB")]
     Window,
+    #[error("is compressed with zstd, and unpacking it needs more memory than this process gets")]
+    Memory,
 }
 
 impl Error {
@@ -100,6 +102,7 @@ impl Error {
             Problem::NoSnapshot { .. } => "use another backup; `etcdctl snapshot save` writes a snapshot",
             Problem::SeveralSnapshots { .. } => "extract the one that you want, and give that file",
             Problem::Limit(Limit::Window) => "unpack it with `zstd -d --long=31`, and give the result",
+            Problem::Limit(Limit::Memory) => "allow 128 MiB more memory, or unpack it elsewhere with `zstd -d`",
             Problem::Limit(_) => "if you trust the file, unpack it yourself, and give the snapshot in it",
             Problem::NoSpace { .. } | Problem::TempFile { .. } => {
                 "set TMPDIR to a writable directory with room for the unpacked snapshot"
@@ -120,6 +123,7 @@ impl Error {
             Content::SevenZip | Content::Rar | Content::ZipEntry => {
                 return "extract the snapshot, for example with `7z x`, and give that file".into();
             }
+            Content::Lzw => return "if Gardener has written it, restore it with `etcdbrctl restore`".into(),
             Content::RareCompression => return "unpack it, and give the result; `file` names the format".into(),
             Content::Empty => return "the command that wrote it has probably failed; use another backup".into(),
             Content::Text | Content::Html | Content::Json => {
@@ -166,6 +170,7 @@ fn describe(content: Content) -> &'static str {
         Content::Xz => "compressed with xz, which Dolmen does not unpack",
         Content::Bzip2 => "compressed with bzip2, which Dolmen does not unpack",
         Content::Lz4 => "compressed with lz4, which Dolmen does not unpack",
+        Content::Lzw => "compressed with LZW, which Dolmen does not unpack",
         Content::SevenZip => "a 7z archive, which Dolmen does not unpack",
         Content::Rar => "a RAR archive, which Dolmen does not unpack",
         Content::RareCompression => "compressed in a format that Dolmen does not unpack",

@@ -9,7 +9,7 @@
 //! | content | result |
 //! |---|---|
 //! | a database | the file itself; a copy if it was packed or came from a pipe |
-//! | gzip, zstd, age | its content |
+//! | gzip, zlib, zstd, age | its content |
 //! | zip, tar | its only database |
 //! | something else that is known, such as xz or text | an [`Error`] that names the [`Content`], with a [next step](Error::hint) |
 //! | unknown bytes | as a database, so that the caller's reader describes the damage |
@@ -26,9 +26,11 @@
 mod content;
 mod decrypt;
 mod error;
+mod frames;
 mod gzip;
 mod input;
 mod search;
+mod sparse;
 mod spool;
 mod stream;
 mod tar;

@@ -5,11 +5,14 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 
+use flate2::read::ZlibDecoder;
+
 use crate::content::{self, Content, HEAD_BYTES, Kind, Layer};
 use crate::decrypt::{self, Identities};
 use crate::error::{Error, Limit, Problem, quote};
+use crate::frames::Frames;
 use crate::input::Input;
-use crate::stream::{Fault, Output};
+use crate::stream::{Fault, Output, drain};
 use crate::{Opener, Remains, Snapshot, gzip, spool, tar, zip};
 
 /// A file that contains itself ends here. Each layer of zstd may take 128 MiB of memory.
@@ -195,8 +198,13 @@ impl<'a> Search<'a> {
                 let mut members = gzip::Members::new(BufReader::with_capacity(BUFFER_BYTES, stream));
                 self.unwrap_layer(&mut members, place, Layer::Gzip)
             }
+            Kind::Layer(Layer::Zlib) => {
+                self.unwrap_layer(&mut ZlibDecoder::new(&mut *stream), place, Layer::Zlib)?;
+                // An outer layer verifies its checksum at its end.
+                drain(stream).map_err(|error| self.broken(place, None, &error))
+            }
             Kind::Layer(Layer::Zstd) => {
-                let decoder = zstd::Decoder::new(stream);
+                let decoder = Frames::new(BufReader::with_capacity(BUFFER_BYTES, stream));
                 let mut decoder = decoder.map_err(|error| self.broken(place, Some(Layer::Zstd), &error))?;
                 self.unwrap_layer(&mut decoder, place, Layer::Zstd)
             }

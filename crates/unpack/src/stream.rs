@@ -36,6 +36,7 @@ impl Fault {
                 io::ErrorKind::UnexpectedEof => Cause::Cut(layer),
                 // The library has no code for it.
                 _ if layer == Layer::Zstd && text.contains("too much memory") => Cause::Limit(Limit::Window),
+                _ if layer == Layer::Zstd && text.contains("not enough memory") => Cause::Limit(Limit::Memory),
                 // A library may quote the file.
                 _ => Cause::Corrupt(layer, text.chars().take(100).flat_map(char::escape_debug).collect()),
             },

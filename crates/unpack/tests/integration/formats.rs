@@ -1,9 +1,11 @@
 //! Whole snapshots in every form that is unpacked.
 
 use std::cell::Cell;
+use std::os::unix::fs::FileExt;
+use std::process::Command;
 
 use age::armor::Format;
-use dolmen_unpack::Layer::{Age, Gzip, Tar, Zip, Zstd};
+use dolmen_unpack::Layer::{Age, Gzip, Tar, Zip, Zlib, Zstd};
 use dolmen_unpack::Opener;
 
 use crate::pack::*;
@@ -20,6 +22,8 @@ fn every_form_gives_the_same_bytes_from_a_file_and_from_a_pipe() {
         ([gzip(&db), b"Snapshot saved\n".to_vec()].concat(), vec![Gzip]),
         (oldest_tar(&db), vec![Tar]),
         ([zstd(&db[..10]), zstd(&db[10..])].concat(), vec![Zstd]),
+        ([zstd(&tar(&[("s.db", &db)])), vec![0; 700]].concat(), vec![Zstd, Tar]),
+        (zlib(&db), vec![Zlib]),
         (zip(&[("README", b"text"), ("s", &db), ("state", b"{}")]), vec![Zip]),
         (tar(&[(&long_name, &db)]), vec![Tar]),
         (gzip(&tar(&[("s.db", &db)])), vec![Gzip, Tar]),
@@ -35,6 +39,52 @@ fn every_form_gives_the_same_bytes_from_a_file_and_from_a_pipe() {
         let of_pipe = open_piped(&key.opener(), &packed).unwrap();
         assert!(of_pipe.is_copy);
         assert!(bytes_of(of_pipe) == db, "{layers:?} in a pipe");
+    }
+}
+
+#[test]
+fn the_sparse_and_labelled_archives_of_gnu_tar_give_the_same_bytes() {
+    let mut db = database(40);
+    db[10 * PAGE..20 * PAGE].fill(0);
+    db[30 * PAGE..].fill(0);
+    let file = file_of(&db[..10 * PAGE]);
+    file.as_file().write_all_at(&db[20 * PAGE..30 * PAGE], 20 * PAGE as u64).unwrap();
+    file.as_file().set_len(db.len() as u64).unwrap();
+    let name = file.path().file_name().unwrap().to_str().unwrap();
+    for flags in [
+        "--format=pax --sparse-version=1.0",
+        "--format=pax --sparse-version=0.1",
+        "--format=pax --sparse-version=0.0",
+        "--format=gnu --sparse",
+        "--format=gnu --label=backup",
+        "--format=pax --label=backup",
+    ] {
+        let mut tar = Command::new("tar");
+        tar.current_dir(file.path().parent().unwrap()).args(flags.split(' ')).args(["-cf", "-", name]);
+        let archive = tar.output().unwrap().stdout;
+        assert_eq!(archive.len() < db.len(), flags.contains("sparse"), "{flags}");
+        let snapshot = open(&Opener::default(), &archive).unwrap();
+        assert_eq!(snapshot.entry, Some(format!("{name:?}")), "{flags}");
+        assert!(bytes_of(snapshot) == db, "{flags}");
+        assert!(open(&Opener::default(), &archive[..15 * PAGE]).unwrap_err().is_damage(), "{flags}");
+    }
+}
+
+#[test]
+fn a_zip_archive_that_was_not_split_after_all_is_read() {
+    let db = database(8);
+    for marker in [b"PK\x07\x08", b"PK00"] {
+        let archive = [marker, &zip(&[("s.db", &db)])[..]].concat();
+        assert!(bytes_of(open(&Opener::default(), &archive).unwrap()) == db);
+    }
+}
+
+#[test]
+fn what_ends_early_or_has_zeros_between_its_frames_is_damaged() {
+    let db = database(40);
+    let gap = [zstd(&db[..20 * PAGE]), vec![0; 8], zstd(&db[20 * PAGE..])].concat();
+    for packed in [&zlib(&db)[..30 * PAGE], &gap] {
+        assert!(open(&Opener::default(), packed).unwrap_err().is_damage());
     }
 }
 

@@ -7,12 +7,13 @@ use crate::pack::*;
 
 #[test]
 fn other_content_is_named_at_any_depth() {
-    let samples: [(&[u8], Content); 18] = [
+    let samples: [(&[u8], Content); 19] = [
         (b"\xfd7zXZ\0\0\x04", Content::Xz),
         (b"BZh91AY&SY\x01", Content::Bzip2),
         (b"\x04\x22\x4d\x18\x64", Content::Lz4),
         (b"7z\xbc\xaf\x27\x1c\0", Content::SevenZip),
         (b"Rar!\x1a\x07\x01", Content::Rar),
+        (b"\x00\x01\x08\x1c\x28\x90", Content::Lzw),
         (b"LZIP\x01\x0c", Content::RareCompression),
         (b"AAAAAAAAAAAEAAAAAAAAAO3aDO0CAAAA", Content::Base64),
         (b"Salted__\x01\x02", Content::OpenSsl),
