@@ -3,3 +3,4 @@
 #![allow(clippy::disallowed_methods, reason = "a test has the real clock and real files")]
 
 mod cluster;
+mod simulator;
