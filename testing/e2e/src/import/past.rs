@@ -1,19 +1,21 @@
 //! Migrates clusters of etcd 3.5 after a seeded sequence of added, removed and moved members, a restore, and an upgrade from
 //! 3.4. After each replacement, every member must list the members as etcd did.
 
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use dolmen_harness::process::Process;
 use dolmen_harness::wait;
 
 use super::{Release, etcdctl};
-use crate::member::{self, free_ports};
+use crate::member::{self, Cluster, free_ports};
 use crate::namespaces;
 use crate::run::{self, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// Three founders, two replacements, one that has moved, and three that are restored.
+const ALL_MEMBERS: usize = 9;
 /// The variable for a folder with `etcd` and `etcdctl` of 3.4.
 const ETCD34: &str = "DOLMEN_ETCD34";
 
@@ -56,83 +58,71 @@ pub fn run(seed: u64, first: &Release, last: &Release, dolmen: &Path, dir: &Path
     let snapshots = seed.is_multiple_of(2);
     let what = format!("etcd {} to {}, {events:?}, raft snapshots: {snapshots}", first.name, last.name);
 
-    run::make_dir(dir)?;
-    let members = (0..3).map(|_| Member::new()).collect::<Result<_>>()?;
-    let mut cluster = Cluster { dir, release: first, snapshots, members };
-    cluster.start_all()?;
+    let mut flags = vec!["--pre-vote", "--strict-reconfig-check=false"];
+    flags.extend(snapshots.then_some("--snapshot-count=50"));
+    let mut cluster = Cluster::prepare(&first.program, &free_ports(3 * ALL_MEMBERS)?, dir, &flags, None)?;
+    cluster.set_timeout(TIMEOUT);
+    let mut past = Past { dir, release: first, snapshots, cluster, members: Vec::new(), unused: 0..ALL_MEMBERS };
+    past.members = (0..3).map(|_| past.new_member()).collect();
+    past.start_all()?;
     for event in events {
-        cluster.write(below(80) + 1)?;
-        cluster.members.rotate_left(below(3));
+        past.write(below(80) + 1)?;
+        past.members.rotate_left(below(3));
         match event {
-            Event::ReplaceByVoter => cluster.replace(false),
-            Event::ReplaceByLearner => cluster.replace(true),
-            Event::Move => cluster.relocate(),
-            Event::Restore => cluster.restore(),
-            Event::Upgrade => cluster.upgrade(last),
+            Event::ReplaceByVoter => past.replace(false),
+            Event::ReplaceByLearner => past.replace(true),
+            Event::Move => past.relocate(),
+            Event::Restore => past.restore(),
+            Event::Upgrade => past.upgrade(last),
         }
         .map_err(|why| format!("{what}: {event:?}: {why}"))?;
     }
-    cluster.migrate(dolmen).map_err(|why| format!("{what}: {why}"))?;
+    past.migrate(dolmen).map_err(|why| format!("{what}: {why}"))?;
     Ok(format!("past {seed}: {what}: the same members and keys"))
 }
 
-struct Member {
-    name: String,
-    client: String,
-    peer: String,
-    process: Option<Process>,
-}
-
-impl Member {
-    fn new() -> Result<Self> {
-        let ports = free_ports(2)?;
-        let (client, peer) = (format!("127.0.0.1:{}", ports[0]), format!("http://127.0.0.1:{}", ports[1]));
-        Ok(Self { name: format!("m{}", ports[0]), client, peer, process: None })
-    }
-
-    fn ctl(&self, line: &str) -> Result<String> {
-        wait::until(TIMEOUT, || run::text(etcdctl(&self.client).args(line.split(' '))))
-    }
-
-    fn stop(&mut self) -> Result {
-        self.process.take().map_or(Ok(()), |mut process| process.stop(TIMEOUT).map(drop))
-    }
-
-    fn wait(&mut self) -> Result {
-        self.process.as_mut().ok_or("not started")?.wait_until(TIMEOUT, || member::healthy(&self.client))
-    }
-}
-
-struct Cluster<'a> {
+struct Past<'a> {
     dir: &'a Path,
     release: &'a Release,
     snapshots: bool,
-    members: Vec<Member>,
+    /// Also has the former and the future members.
+    cluster: Cluster,
+    /// The numbers in `cluster` of the current members. Methods take a place in this list.
+    members: Vec<usize>,
+    unused: Range<usize>,
 }
 
-impl<'a> Cluster<'a> {
-    /// `program` with the flags that identify a member.
-    fn command(&self, at: usize, program: &Path, words: &[&str]) -> Command {
-        let all: Vec<String> = self.members.iter().map(|it| format!("{}={}", it.name, it.peer)).collect();
-        let (Member { name, peer, .. }, mut command) = (&self.members[at], Command::new(program));
-        command.current_dir(self.dir).args(words).args(["--name", name, "--data-dir", name]);
-        command.args(["--initial-advertise-peer-urls", peer, "--initial-cluster", &all.join(",")]);
-        command
+impl<'a> Past<'a> {
+    fn new_member(&mut self) -> usize {
+        self.unused.next().expect("each event happens once")
+    }
+
+    fn client(&self, at: usize) -> &str {
+        self.cluster.client(self.members[at])
+    }
+
+    fn ctl(&self, at: usize, line: &str) -> Result<String> {
+        wait::until(TIMEOUT, || run::text(etcdctl(self.client(at)).args(line.split(' '))))
+    }
+
+    fn set_initial_cluster(&mut self, at: usize) {
+        let all = self.cluster.initial_cluster(self.members.iter().copied());
+        self.cluster.set_flag(self.members[at], "--initial-cluster", &all);
     }
 
     fn spawn(&mut self, at: usize, program: &Path, state: &str) -> Result {
-        let mut command = self.command(at, program, &["--initial-cluster-state", state, "--pre-vote"]);
-        let member = &mut self.members[at];
-        let url = format!("http://{}", member.client);
-        command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
-        command.args(["--listen-peer-urls", &member.peer, "--strict-reconfig-check=false"]);
-        command.args(self.snapshots.then_some("--snapshot-count=50"));
-        member.process = Some(Process::spawn(&mut command, &self.dir.join(format!("{}.log", member.name)))?);
-        Ok(())
+        self.set_initial_cluster(at);
+        self.cluster.set_flag(self.members[at], "--initial-cluster-state", state);
+        self.cluster.set_program_of(self.members[at], program);
+        self.cluster.spawn_one(self.members[at])
+    }
+
+    fn stop(&mut self, at: usize) -> Result {
+        self.cluster.terminate(self.members[at])
     }
 
     fn wait(&mut self) -> Result {
-        self.members.iter_mut().try_for_each(Member::wait)
+        self.members.iter().try_for_each(|member| self.cluster.wait_one(*member))
     }
 
     fn start_all(&mut self) -> Result {
@@ -141,7 +131,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn restart(&mut self, at: usize, program: &Path) -> Result {
-        self.members[at].stop()?;
+        self.stop(at)?;
         self.spawn(at, program, "existing")?;
         self.wait()
     }
@@ -149,7 +139,7 @@ impl<'a> Cluster<'a> {
     /// Makes at least `count` puts through the third member.
     fn write(&self, count: usize) -> Result {
         const WRITERS: usize = 16;
-        let client = &self.members[2].client;
+        let client = self.client(2);
         let put = || match member::post(client, "/v3/kv/put", r#"{"key":"aw=="}"#) {
             Some(answer) if answer.contains("revision") => Ok(()),
             other => Err(format!("a put: {other:?}")),
@@ -162,49 +152,53 @@ impl<'a> Cluster<'a> {
     }
 
     fn id(&self, at: usize) -> Result<String> {
-        let list = self.members[1].ctl("member list")?;
-        let line = list.lines().find(|line| line.contains(&format!("{},", self.members[at].peer)));
+        let list = self.ctl(1, "member list")?;
+        let line = list.lines().find(|line| line.contains(&format!("{},", self.cluster.peer(self.members[at]))));
         Ok(line.and_then(|line| line.split(',').next()).ok_or(format!("a member is missing in {list}"))?.to_owned())
     }
 
     /// Waits until all members have applied what is committed.
     fn settle(&self) -> Result {
-        self.members.iter().try_for_each(|member| member.ctl("get k").map(drop))
+        (0..self.members.len()).try_for_each(|at| self.ctl(at, "get k").map(drop))
     }
 
     fn replace(&mut self, by_learner: bool) -> Result {
-        let new = Member::new()?;
-        self.members[1].ctl(&format!("member add {} --peer-urls={} --learner={by_learner}", new.name, new.peer))?;
+        let new = self.new_member();
+        self.ctl(1, &format!("member add m{new} --peer-urls={} --learner={by_learner}", self.cluster.peer(new)))?;
         self.settle()?;
         self.members.push(new);
         self.spawn(3, &self.release.program, "existing")?;
         if by_learner {
-            self.members[1].ctl(&format!("member promote {}", self.id(3)?))?;
+            self.ctl(1, &format!("member promote {}", self.id(3)?))?;
         }
         self.wait()?;
         let old = self.id(0)?;
-        self.members.remove(0).stop()?;
+        self.stop(0)?;
+        self.members.remove(0);
         self.wait()?;
-        self.members[0].ctl(&format!("member remove {old}"))?;
+        self.ctl(0, &format!("member remove {old}"))?;
         self.settle()
     }
 
     /// Gives the first member another name and other URLs.
     fn relocate(&mut self) -> Result {
-        let (id, new) = (self.id(0)?, Member::new()?);
-        self.members[0].stop()?;
-        self.members[1].ctl(&format!("member update {id} --peer-urls={}", new.peer))?;
-        std::fs::rename(self.dir.join(&self.members[0].name), self.dir.join(&new.name)).map_err(|it| it.to_string())?;
+        let (id, new) = (self.id(0)?, self.new_member());
+        self.stop(0)?;
+        self.ctl(1, &format!("member update {id} --peer-urls={}", self.cluster.peer(new)))?;
+        std::fs::rename(self.cluster.data(self.members[0]), self.cluster.data(new)).map_err(|it| it.to_string())?;
         self.members[0] = new;
         self.restart(0, &self.release.program)
     }
 
     fn restore(&mut self) -> Result {
-        run::text(etcdctl(&self.members[0].client).args(["snapshot", "save", "saved.db"]).current_dir(self.dir))?;
-        self.members = (0..3).map(|_| Member::new()).collect::<Result<_>>()?;
+        run::text(etcdctl(self.client(0)).args(["snapshot", "save", "saved.db"]).current_dir(self.dir))?;
+        self.cluster.kill();
+        self.members = (0..3).map(|_| self.new_member()).collect();
         let tool = self.release.etcdutl.as_ref().ok_or("no tool to restore with")?;
         for at in 0..3 {
-            run::text(&mut self.command(at, tool, &["snapshot", "restore", "saved.db"]))?;
+            self.set_initial_cluster(at);
+            let flags = self.cluster.restore_flags(self.members[at]);
+            run::text(Command::new(tool).current_dir(self.dir).args(["snapshot", "restore", "saved.db"]).args(flags))?;
         }
         self.start_all()
     }
@@ -212,43 +206,45 @@ impl<'a> Cluster<'a> {
     fn upgrade(&mut self, to: &'a Release) -> Result {
         self.release = to;
         (0..3).try_for_each(|at| self.restart(at, &to.program))?;
-        wait::until(TIMEOUT, || match member::get(&self.members[0].client, "/version") {
+        wait::until(TIMEOUT, || match member::get(self.client(0), "/version") {
             Some(page) if page.contains(r#""3.5.0""#) => Ok(()),
             other => Err(format!("the cluster version is not raised: {other:?}")),
         })
     }
 
+    /// The fields of the key that [`Past::write`] puts.
+    fn key(&self, at: usize) -> Result<Vec<String>> {
+        let fields = self.ctl(at, "get k -w fields")?;
+        Ok(fields.lines().skip_while(|line| !line.starts_with(r#""Key""#)).map(str::to_owned).collect())
+    }
+
     fn migrate(&mut self, dolmen: &Path) -> Result {
         self.settle()?;
-        let listed = self.members[2].ctl("member list")?;
-        self.members[0].stop()?;
+        let listed = self.ctl(2, "member list")?;
+        self.stop(0)?;
         self.write(150)?;
         if self.snapshots {
             // After a restart, etcd has no entries before its last raft snapshot, and must send the first member a snapshot.
-            self.members[1..].iter_mut().for_each(|member| member.process = None);
+            self.cluster.kill();
             (1..3).try_for_each(|at| self.spawn(at, &self.release.program, "existing"))?;
-            self.members[1..].iter_mut().try_for_each(Member::wait)?;
+            (1..3).try_for_each(|at| self.cluster.wait_one(self.members[at]))?;
         }
-        let key = |member: &Member| -> Result<Vec<String>> {
-            let fields = member.ctl("get k -w fields")?;
-            Ok(fields.lines().skip_while(|line| !line.starts_with(r#""Key""#)).map(str::to_owned).collect())
-        };
-        let expected = (listed, key(&self.members[2])?);
+        let expected = (listed, self.key(2)?);
         for at in 0..3 {
             self.restart(at, dolmen)?;
-            for member in &self.members {
-                let found = (member.ctl("member list")?, key(member)?);
+            for (asked, number) in self.members.iter().enumerate() {
+                let found = (self.ctl(asked, "member list")?, self.key(asked)?);
                 if found != expected {
-                    return Err(format!("after replacement {at}, {} has {found:?}, not {expected:?}", member.name));
+                    return Err(format!("after replacement {at}, m{number} has {found:?}, not {expected:?}"));
                 }
             }
         }
-        let metrics = member::get(&self.members[0].client, "/metrics").unwrap_or_default();
+        let metrics = member::get(self.client(0), "/metrics").unwrap_or_default();
         if self.snapshots && metrics.contains("\ndolmen_snapshots_installed_total 0") {
             return Err("the first member has caught up without a snapshot".into());
         }
         // The other two must be a quorum.
-        self.members[1].stop()?;
+        self.stop(1)?;
         self.write(1)
     }
 }
