@@ -81,7 +81,8 @@ pub(crate) fn is_foreign(records: &Records, state: &StoredState, log: &Log) -> R
     {
         return Ok(false);
     }
-    let samples = samples(records, earlier)?;
+    // An old top page makes a tree end long before the file's last records.
+    let samples = [samples(records, earlier)?, samples(records, &state.records[earlier.len()..])?].concat();
     let mut keys = HashSet::new();
     let is_from_restore = log.is_from_restore();
     for logged in applied.iter().rev().filter(|logged| logged.kind == Kind::Keys) {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use dolmen_types::{Index, Revision};
+use dolmen_types::Revision;
 
 use crate::records::{Condition, KeyId, Record, RecordId, Records};
 use crate::report::{Loss, Reason};
@@ -96,11 +96,6 @@ impl<'a> Base<'a> {
     /// Whether records after this base's last one may be missing before the state's position in the log.
     pub(crate) fn is_end_lost(&self) -> bool {
         self.state.revision.is_none_or(|revision| self.revision > revision)
-    }
-
-    /// Whether it is the empty cluster before the first entry.
-    pub(crate) fn is_founding(&self) -> bool {
-        self.state.is_verified && self.state.position.index == Index::ZERO && self.revision == 1
     }
 
     /// Whether a key that it lacks may exist.

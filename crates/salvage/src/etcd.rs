@@ -12,6 +12,7 @@ mod values;
 use std::fs::File;
 use std::path::PathBuf;
 
+use dolmen_bolt::raw::RawMeta;
 use dolmen_bolt::{BoltReader, TRAILER_LEN, has_trailer};
 use dolmen_revlog::Table;
 
@@ -43,8 +44,9 @@ pub(crate) fn read(
 ) -> Result<Evidence, Error> {
     let mut records = Records::default();
     let database = databases.iter().max_by_key(|database| applied_index(&database.file).unwrap_or(0));
-    // Only a database that can be opened shows that it is older than one that was received.
-    let database = databases.last().filter(|own| applied_index(&own.file).is_none()).or(database);
+    // Only a database that can be opened shows that it is older than another one.
+    let has_bytes = |own: &&Database| own.file.metadata().is_ok_and(|found| found.len() > 0);
+    let database = databases.last().filter(|own| has_bytes(own) && applied_index(&own.file).is_none()).or(database);
     let mut pages = Pages::default();
     let mut checksum = None;
     if let Some(database) = database {
@@ -59,14 +61,13 @@ pub(crate) fn read(
     let logged = LoggedValues::of(&log, &records, trees[0].position.index.get())?;
     logged.compare(&mut records, &log)?;
 
+    let later = later(&trees[0], &pages);
+    let loose = if later == Later::No { Vec::new() } else { loose_trees(&pages, &records)? };
+    let later_index = loose.iter().map(|tree| tree.position.index.get()).max().unwrap_or(0);
+
     let mut states: Vec<StoredState> = Vec::new();
     for tree in &trees {
-        let mut state = tree.state(&pages, &records);
-        state.later = later(tree, &pages);
-        if state.later != Later::No {
-            let indexes = loose_trees(&pages, &records)?.into_iter().map(|tree| tree.position.index.get());
-            state.later_index = indexes.max().unwrap_or(0);
-        }
+        let mut state = StoredState { later, later_index, ..tree.state(&pages, &records) };
         if tree.txid.is_none() {
             // Any client can store a value that looks like a root page.
             state.doubtful_tables.extend(AUTH_TABLES);
@@ -86,6 +87,7 @@ pub(crate) fn read(
                 _ => state.records.extend(later),
             }
         }
+        state.unbounded = tree.unbounded(&state, &pages, &records).map(Box::new);
         states.push(state);
     }
     let is_newest_whole = may_be_interrupted || trees[0].is_whole && trees[0].txid == pages.newest_txid();
@@ -96,7 +98,8 @@ pub(crate) fn read(
     }
     let is_damaged = is_damaged || checksum == Some(false);
     let damaged_files = database.filter(|_| is_damaged).map(|database| database.path.clone()).into_iter().collect();
-    Ok(Evidence { program: Program::Etcd, records, states, log, has_users: pages.has_users, losses, damaged_files })
+    let (has_users, matches_checksum) = (pages.has_users, checksum == Some(true));
+    Ok(Evidence { program: Program::Etcd, records, states, log, has_users, matches_checksum, losses, damaged_files })
 }
 
 /// The index of the last applied entry, if the way to it is intact.
@@ -110,7 +113,9 @@ fn applied_index(file: &File) -> Option<u64> {
 /// there is none, the result is a tree of which all is lost. Also returns whether the first may be from an interrupted commit.
 fn trees(pages: &Pages, records: &Records) -> Result<(Vec<Tree>, bool), Error> {
     let mut trees = Vec::new();
-    for meta in &pages.metas {
+    // Both meta pages of a snapshot name one tree.
+    let is_copy = |meta: &RawMeta| pages.metas.iter().any(|other| other.root == meta.root && other.txid > meta.txid);
+    for meta in pages.metas.iter().filter(|meta| !is_copy(meta)) {
         trees.extend(Tree::read(pages, records, meta.root, Some(meta.txid))?);
     }
     if trees.is_empty() {
@@ -118,11 +123,10 @@ fn trees(pages: &Pages, records: &Records) -> Result<(Vec<Tree>, bool), Error> {
     }
     trees.sort_by_key(|tree| std::cmp::Reverse((tree.position.index, tree.txid, tree.is_whole)));
     // A later transaction with an earlier index has an old root page, whose children have since been reused.
-    let has_older_meta = matches!(&trees[..], [first, second] if first.txid > second.txid);
     // Or nothing is damaged: a commit writes its pages before its meta page, and may reuse the root page that the older
     // meta page names. A kill in between leaves the last committed tree whole.
     let may_be_interrupted = matches!(&trees[..], [first, second] if first.txid < second.txid && second.is_whole);
-    trees.truncate(if has_older_meta { 2 } else { 1 });
+    trees.truncate(if trees.iter().all(|tree| tree.txid.is_some()) { 2 } else { 1 });
     if trees.is_empty() {
         trees.push(Tree::lost());
     }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -15,16 +16,23 @@ const BLOCK_BYTES: usize = 4096;
 /// A segment of the log or the store is never longer. The rest of a file is ignored.
 const MAX_SEGMENT_BYTES: u64 = 2 << 30;
 
-/// Fills `buffer`, with zeros for the blocks that the disk cannot read.
-pub(crate) fn read_around_bad_blocks(file: &File, buffer: &mut [u8], offset: u64) {
+/// Fills `buffer`, with zeros for the blocks that the disk cannot read, and returns where those are.
+pub(crate) fn read_around_bad_blocks(file: &File, buffer: &mut [u8], offset: u64) -> Vec<Range<u64>> {
+    let mut bad = Vec::new();
     if file.read_exact_at(buffer, offset).is_ok() {
-        return;
+        return bad;
     }
-    for (number, block) in buffer.chunks_mut(BLOCK_BYTES).enumerate() {
-        if file.read_exact_at(block, offset + (number * BLOCK_BYTES) as u64).is_err() {
+    let (first, others) = buffer.split_at_mut(buffer.len().min(BLOCK_BYTES - offset as usize % BLOCK_BYTES));
+    let mut start = offset;
+    for block in [first].into_iter().chain(others.chunks_mut(BLOCK_BYTES)) {
+        let end = start + block.len() as u64;
+        if file.read_exact_at(block, start).is_err() {
             block.fill(0);
+            bad.push(start..end);
         }
+        start = end;
     }
+    bad
 }
 
 /// A whole segment; empty if it is missing, or if the disk cannot find it.
@@ -49,6 +57,14 @@ pub(crate) struct Place {
     pub offset: u64,
     pub file: u32,
     pub len: u32,
+}
+
+impl Place {
+    /// Whether it has bytes of one of these ranges, which are in order.
+    pub(crate) fn overlaps(self, ranges: &[Range<u64>]) -> bool {
+        let next = ranges.get(ranges.partition_point(|range| range.end <= self.offset));
+        next.is_some_and(|range| range.start < self.offset + u64::from(self.len))
+    }
 }
 
 enum Content {

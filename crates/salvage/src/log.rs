@@ -27,7 +27,7 @@ pub(crate) struct LoggedEntry {
 
 #[derive(Default)]
 pub(crate) struct Log {
-    /// Whether there is any segment.
+    /// Whether any segment has a valid record.
     pub exists: bool,
     /// Whether the slots or the segments name different members.
     pub is_foreign: bool,
@@ -39,7 +39,7 @@ pub(crate) struct Log {
     pub has_torn_end: bool,
     /// Whether it ends before the position in the slots.
     pub is_cut_short: bool,
-    /// The highest index that was written whole and cannot be read; 0 if there is no sign of one.
+    /// The highest index that has existed and may not be readable; 0 if there is no sign of one.
     pub lost_end: u64,
     /// Whether any entry shows that the cluster has had users.
     pub has_users: bool,
@@ -68,7 +68,7 @@ impl Log {
         let segments = names.iter().filter_map(|name| Some((dolmen_wal::segment_number(name)?, dir.join(name))));
         let segments: Vec<(u64, PathBuf)> = segments.collect();
         let total_bytes = segments.iter().filter_map(|(_, path)| path.metadata().ok()).map(|found| found.len()).sum();
-        let mut log = Self { exists: !segments.is_empty(), ..Self::default() };
+        let mut log = Self::default();
         let mut done_bytes = 0;
         let mut end = None;
         for (seq, path) in segments {
@@ -82,6 +82,7 @@ impl Log {
                 is_damaged |= log.has_torn_end;
                 log.take(piece, file, &bytes);
             });
+            log.exists |= valid_bytes > 0;
             // The last segment is allocated in advance, so one that ends with a record was cut.
             log.has_torn_end |= valid_bytes == bytes.len() as u64;
             if is_damaged || valid_bytes == 0 {

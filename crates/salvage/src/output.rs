@@ -9,15 +9,18 @@ use std::io::{self, BufWriter, Write};
 use bytes::Bytes;
 use dolmen_bolt::{BoltWriter, HashingWriter, PagePlan, Source, WriteError};
 use dolmen_lease::{LeaseRecord, record_key};
+use dolmen_proto::mvccpb::KeyValue;
 use dolmen_revlog::{Table, TableOp, Tables};
 use dolmen_types::{LeaseId, Revision};
+use prost::Message;
 
+use crate::account::{Account, Replacement};
 use crate::doubts::Tracked;
 use crate::records::{KeyId, RecordId};
 use crate::replay::Outcome;
-use crate::report::{Basis, Doubt, Loss, Reason, Report};
+use crate::report::{Basis, Checks, Doubt, Loss, Reason, Report};
 use crate::stored::Evidence;
-use crate::{Error, Options, Progress, Step, users};
+use crate::{Error, Options, Progress, Step, audit, users};
 
 /// The TTL of a lease that a key refers to, but that is lost. It gives the key's owner time to renew it.
 const ASSUMED_TTL_SECONDS: i64 = 3600;
@@ -31,16 +34,15 @@ pub(crate) fn assumed_lease(id: i64) -> Option<(Bytes, Bytes)> {
 
 pub(crate) fn write(
     evidence: &Evidence,
-    outcome: Outcome<'_>,
+    account: &Account<'_>,
+    checks: Checks,
     options: &Options<'_>,
     sink: &mut dyn Write,
 ) -> Result<Report, Error> {
-    let mut losses = [outcome.losses.clone(), evidence.losses.clone()].concat();
-    if losses.contains(&Loss::Data) {
-        losses.retain(|loss| !matches!(loss, Loss::RevisionsAfter(_) | Loss::LaterState));
-    }
-    let mut snapshot = Snapshot::new(evidence, &outcome, options.progress)?;
-    let authentication = users::settle(evidence, &outcome, options.root_password, &mut snapshot.tables, &mut losses)?;
+    let outcome = &account.outcome;
+    let mut losses = losses(evidence, outcome);
+    let mut snapshot = Snapshot::new(evidence, account, options.progress)?;
+    let authentication = users::settle(evidence, outcome, options.root_password, &mut snapshot.tables, &mut losses)?;
     if snapshot.add_lost_leases() && !losses.contains(&Loss::Leases) {
         losses.push(Loss::Leases);
     }
@@ -62,6 +64,9 @@ pub(crate) fn write(
             Basis::Stored { revision: outcome.base.revision }
         },
         revision: snapshot.revision,
+        index: outcome.position.index.get(),
+        latest_index: outcome.latest_index.max(outcome.position.index.get()),
+        checks,
         keys: snapshot.keys(),
         leases: snapshot.tables.len(Table::Lease),
         users: snapshot.tables.len(Table::AuthUsers),
@@ -76,15 +81,55 @@ pub(crate) fn write(
     })
 }
 
+fn losses(evidence: &Evidence, outcome: &Outcome<'_>) -> Vec<Loss> {
+    let mut losses = [outcome.losses.clone(), evidence.losses.clone()].concat();
+    if losses.contains(&Loss::Data) {
+        losses.retain(|loss| !matches!(loss, Loss::RevisionsAfter(_) | Loss::LaterState));
+    }
+    let count = |reasons: &[Reason]| outcome.doubts.marks.values().filter(|reason| reasons.contains(reason)).count();
+    let contradicted = count(&[Reason::Contradicted]);
+    losses.extend((contradicted > 0).then_some(Loss::Disagreement(contradicted)));
+    if count(&[Reason::Malformed, Reason::Reverted]) > 0 {
+        losses.retain(|loss| !matches!(loss, Loss::Values(_)));
+        losses.push(Loss::Values(count(&[Reason::Malformed, Reason::Reverted, Reason::Damaged])));
+    }
+    losses
+}
+
+/// A key whose value comes from elsewhere. Its real revision is not known, so it is written at the last one.
+struct Corrected<'a> {
+    key: &'a Bytes,
+    replacement: Replacement,
+    lease: i64,
+    len: usize,
+}
+
+fn corrected_record(evidence: &Evidence, key: &Bytes, replacement: Replacement, main: i64) -> Result<KeyValue, Error> {
+    let (value, lease) = match replacement {
+        Replacement::Stored(id) => evidence.records.key_value(id).map(|stored| (stored.value, stored.lease))?,
+        Replacement::Logged { entry, write } => {
+            let writes = audit::writes_of(&evidence.log.request(&entry)?.fields);
+            writes
+                .into_iter()
+                .nth(write)
+                .and_then(|write| write.put)
+                .map(|put| (put.value, put.lease))
+                .unwrap_or_default()
+        }
+    };
+    Ok(KeyValue { key: key.clone(), value, lease, create_revision: main, mod_revision: main, version: 1 })
+}
+
 /// The buckets of the snapshot. Writing them collects the doubtful keys.
 struct Snapshot<'a> {
     evidence: &'a Evidence,
-    outcome: &'a Outcome<'a>,
+    account: &'a Account<'a>,
     revision: i64,
     tables: Tables,
     /// The records of the base that the replay has left, and then the keys that it has changed; both in revision order.
     kept: Vec<RecordId>,
     replayed: Vec<(&'a Bytes, &'a Tracked)>,
+    corrected: Vec<Corrected<'a>>,
     lost_leases: HashSet<i64>,
     doubt_of_all: Option<Reason>,
     included: RefCell<BTreeMap<Bytes, Reason>>,
@@ -93,11 +138,20 @@ struct Snapshot<'a> {
 }
 
 impl<'a> Snapshot<'a> {
-    fn new(evidence: &'a Evidence, outcome: &'a Outcome<'a>, progress: Progress<'a>) -> Result<Self, Error> {
+    fn new(evidence: &'a Evidence, account: &'a Account<'a>, progress: Progress<'a>) -> Result<Self, Error> {
         let records = &evidence.records;
-        let revision = outcome.scratch.revision();
+        let outcome = &account.outcome;
+        // The first write makes revision 2.
+        let revision = outcome.scratch.revision().max(if account.corrections.is_empty() { 1 } else { 2 });
+        let mut corrected = Vec::new();
+        for (key, replacement) in account.corrections.iter().filter_map(|(key, it)| Some((key, (*it)?))) {
+            let record = corrected_record(evidence, key, replacement, revision)?;
+            corrected.push(Corrected { key, replacement, lease: record.lease, len: record.encoded_len() });
+        }
         let mut replayed: Vec<_> = outcome.doubts.keys.iter().filter(|(_, tracked)| tracked.is_replayed).collect();
-        let changed: HashSet<KeyId> = replayed.iter().map(|(key, _)| records.key_id(key)).collect();
+        let changed = replayed.iter().map(|(key, _)| *key).chain(account.corrections.keys());
+        let changed: HashSet<KeyId> = changed.map(|key| records.key_id(key)).collect();
+        replayed.retain(|(key, _)| !account.corrections.contains_key(*key));
         // As in etcd, deletions at the compact revision stay, so that the last record shows the revision.
         replayed.retain(|(_, tracked)| !tracked.is_deleted || tracked.revision.main == revision);
         replayed.sort_by_key(|(_, tracked)| tracked.revision);
@@ -108,11 +162,12 @@ impl<'a> Snapshot<'a> {
         });
         Ok(Self {
             evidence,
-            outcome,
+            account,
             revision,
             tables: tables(outcome, revision)?,
             kept,
             replayed,
+            corrected,
             lost_leases: HashSet::new(),
             doubt_of_all: outcome.is_all_stale.then_some(Reason::MaybeStale),
             included: RefCell::default(),
@@ -123,13 +178,15 @@ impl<'a> Snapshot<'a> {
 
     fn keys(&self) -> u64 {
         let kept = self.kept.iter().filter(|id| !self.evidence.records[**id].is_tombstone);
-        (kept.count() + self.replayed.iter().filter(|(_, tracked)| !tracked.is_deleted).count()) as u64
+        let replayed = self.replayed.iter().filter(|(_, tracked)| !tracked.is_deleted);
+        (kept.count() + replayed.count() + self.corrected.len()) as u64
     }
 
     /// etcd does not start with a key whose lease is missing. Returns whether there was one.
     fn add_lost_leases(&mut self) -> bool {
         let kept = self.kept.iter().map(|id| self.evidence.records[*id].lease);
-        for id in kept.chain(self.replayed.iter().map(|(_, tracked)| tracked.lease)) {
+        let replayed = self.replayed.iter().map(|(_, tracked)| tracked.lease);
+        for id in kept.chain(replayed).chain(self.corrected.iter().map(|corrected| corrected.lease)) {
             if let Some((key, value)) = assumed_lease(id)
                 && self.tables.get(Table::Lease, &key).is_none()
             {
@@ -142,7 +199,7 @@ impl<'a> Snapshot<'a> {
 
     /// Notes the doubt about a key that is being written. `own` is what the base says about it.
     fn note_doubt(&self, key: &[u8], lease: i64, own: Option<Reason>) {
-        let marked = self.outcome.doubts.marks.get(key).copied();
+        let marked = self.account.outcome.doubts.marks.get(key).copied();
         let lease_lost = self.lost_leases.contains(&lease).then_some(Reason::LeaseLost);
         if let Some(reason) = marked.or(own).or(self.doubt_of_all).or(lease_lost) {
             self.included.borrow_mut().insert(Bytes::copy_from_slice(key), reason);
@@ -151,7 +208,7 @@ impl<'a> Snapshot<'a> {
 
     fn into_doubts(self) -> Vec<Doubt> {
         let included = self.included.into_inner();
-        let left_out = self.outcome.doubts.marks.iter().filter(|(key, _)| !included.contains_key(*key));
+        let left_out = self.account.outcome.doubts.marks.iter().filter(|(key, _)| !included.contains_key(*key));
         let mut doubts: Vec<Doubt> =
             left_out.map(|(key, reason)| Doubt { key: key.clone(), reason: *reason, is_included: false }).collect();
         doubts.extend(included.into_iter().map(|(key, reason)| Doubt { key, reason, is_included: true }));
@@ -173,17 +230,24 @@ impl<'a> Snapshot<'a> {
             let payload = records.payload(*id).map_err(io::Error::other)?;
             if !record.is_tombstone {
                 let key = dolmen_mvcc::key_of(&payload).unwrap_or_default();
-                let is_stale = self.outcome.is_base_stale.then_some(Reason::MaybeStale);
-                self.note_doubt(&key, record.lease, self.outcome.base.doubt(record).or(is_stale));
+                self.note_doubt(&key, record.lease, self.account.stored_doubt(*id));
             }
             write(record.revision(), record.is_tombstone, &payload)?;
         }
         for (key, tracked) in &self.replayed {
-            let payload = self.outcome.scratch.payload(tracked.revision).map_err(io::Error::other)?;
+            let payload = self.account.outcome.scratch.payload(tracked.revision).map_err(io::Error::other)?;
             if !tracked.is_deleted {
                 self.note_doubt(key, tracked.lease, None);
             }
             write(tracked.revision, tracked.is_deleted, &payload)?;
+        }
+        let last =
+            self.replayed.last().map(|(_, it)| it.revision).max(self.kept.last().map(|id| records[*id].revision()));
+        let first_sub = last.filter(|last| last.main == self.revision).map_or(0, |last| last.sub + 1);
+        for (Corrected { key, replacement, lease, .. }, sub) in self.corrected.iter().zip(first_sub..) {
+            let record = corrected_record(self.evidence, key, *replacement, self.revision).map_err(io::Error::other)?;
+            self.note_doubt(key, *lease, None);
+            write(Revision::new(self.revision, sub), false, &record.encode_to_vec())?;
         }
         Ok(())
     }
@@ -191,8 +255,7 @@ impl<'a> Snapshot<'a> {
 
 /// The machine's tables as a snapshot has them, at the position and revision of the result.
 fn tables(outcome: &Outcome<'_>, revision: i64) -> Result<Tables, Error> {
-    let source = outcome.scratch.machine.snapshot_source().map_err(|error| outcome.scratch.failed(error.into()))?;
-    let mut tables = source.tables().clone();
+    let mut tables = outcome.scratch.tables()?;
     // A grant that was applied a second time may have been refused at first, or its revocation may be lost.
     for key in outcome.stored_leases.iter().filter_map(|id| LeaseId::new(*id)).map(record_key) {
         let value = outcome.base.state.tables.get(Table::Lease, &key).cloned();
@@ -236,6 +299,7 @@ impl Source for Snapshot<'_> {
         for record in self.kept.iter().map(|id| &self.evidence.records[*id]) {
             visit(key_len(record.is_tombstone), record.payload.len as usize)?;
         }
-        self.replayed.iter().try_for_each(|(_, tracked)| visit(key_len(tracked.is_deleted), tracked.len))
+        self.replayed.iter().try_for_each(|(_, tracked)| visit(key_len(tracked.is_deleted), tracked.len))?;
+        self.corrected.iter().try_for_each(|corrected| visit(key_len(false), corrected.len))
     }
 }

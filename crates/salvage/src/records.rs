@@ -38,6 +38,8 @@ pub(crate) struct Record {
     /// The encoded `KeyValue`.
     pub payload: Place,
     pub is_tombstone: bool,
+    /// Whether it is a Kubernetes object that can be [checked](crate::objects), and has no checksum of its own.
+    pub is_object: bool,
     pub condition: Condition,
 }
 

@@ -15,6 +15,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use dolmen_mvcc::Change;
 use dolmen_proto::etcdserverpb::RequestHeader;
+use dolmen_proto::mvccpb::KeyValue;
 use dolmen_proto::raftpb::Entry;
 use dolmen_revlog::Table;
 use dolmen_types::LogPosition;
@@ -41,6 +42,10 @@ pub(crate) struct Outcome<'a> {
     pub is_all_stale: bool,
     /// Whether the same holds for the keys that the replay has not written.
     pub is_base_stale: bool,
+    /// Whether the base lacks writes that belong before its own position.
+    pub ends_early: bool,
+    /// Whether the base has records that are later than the log's last entry.
+    pub is_ahead_of_log: bool,
     /// Whether changes of users may be missing, and whether that includes turning authentication on.
     pub doubts_users: bool,
     pub doubts_auth_switch: bool,
@@ -49,6 +54,8 @@ pub(crate) struct Outcome<'a> {
     pub losses: Vec<Loss>,
     /// The last entry that the result includes.
     pub position: LogPosition,
+    /// The highest index that any file shows.
+    pub latest_index: u64,
     pub entries: u64,
     pub voters: usize,
 }
@@ -75,11 +82,14 @@ pub(crate) fn run<'a>(
             doubts,
             is_all_stale: plan.is_end_unknown && !base.earlier.is_empty(),
             is_base_stale: false,
+            ends_early: false,
+            is_ahead_of_log: plan.is_ahead_of_log,
             doubts_users: plan.doubts_users || plan.later != Later::No,
             doubts_auth_switch: plan.doubts_auth_switch || plan.later != Later::No,
             stored_leases: HashSet::new(),
             losses: base.losses.clone(),
             position: base.state.position,
+            latest_index: plan.last_shown.max(base.state.later_index).max(log.entries.last().map_or(0, |it| it.index)),
             entries: 0,
             voters: 0,
             base,
@@ -237,6 +247,7 @@ impl Replay<'_, '_> {
         // A key whose lease is doubtful may have had another one.
         let is_certain = is_stored || !is_uncertain && request.revoked().is_none();
         changes.iter().for_each(|change| self.outcome.doubts.note(change, is_stored, is_certain));
+        self.outcome.ends_early |= has_tables && !changes.is_empty();
         if has_tables && !is_before_stored {
             self.has_repeated_writes |= !changes.is_empty();
             self.repeated.extend(scope);
@@ -266,13 +277,11 @@ impl Replay<'_, '_> {
             if record.revision() > change.rev {
                 continue;
             }
-            // A replay from the founding rests on checksums alone, and so corrects a damaged value.
-            let is_corrected = self.outcome.base.is_founding() && record.payload.len as usize == change.payload.len();
-            let has_value = record.condition == Condition::Intact && !record.is_tombstone && !is_corrected;
+            let has_value = record.condition == Condition::Intact && !record.is_tombstone;
             let is_equal = record.revision() == change.rev
                 && record.is_tombstone == change.tombstone
                 && (record.key == records.key_id(&change.key) || record.condition == Condition::Suspect)
-                && (!has_value || records.payload(*id)? == change.payload);
+                && (!has_value || self.is_same_record(&records.payload(*id)?, &change.payload));
             if !is_equal {
                 return Ok(None);
             }
@@ -280,6 +289,21 @@ impl Replay<'_, '_> {
             confirmed += 1;
         }
         Ok(Some(confirmed))
+    }
+
+    /// The log has checksums, and etcd's pages have none. So a base that knows its position corrects a damaged value, and
+    /// the founding, which rests on checksums alone, the rest of a record too.
+    fn is_same_record(&self, stored: &Bytes, made: &Bytes) -> bool {
+        let base = &self.outcome.base;
+        let without_value =
+            |payload: &Bytes| KeyValue::decode(payload.clone()).map(|it| KeyValue { value: Bytes::new(), ..it });
+        let corrects = || {
+            base.state.is_founding()
+                || !base.state.is_verified
+                    && base.state.revision == Some(base.revision)
+                    && without_value(stored) == without_value(made)
+        };
+        stored == made || stored.len() == made.len() && corrects()
     }
 
     /// Entries that were applied a second time have met later tables, so what they did is only a guess.

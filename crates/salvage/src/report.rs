@@ -13,6 +13,10 @@ pub struct Report {
     pub basis: Basis,
     /// The highest revision of the snapshot.
     pub revision: i64,
+    /// The last log entry that the snapshot includes, and the last one that any file shows. 0 if it is unknown.
+    pub index: u64,
+    pub latest_index: u64,
+    pub checks: Checks,
     pub keys: u64,
     pub leases: usize,
     pub users: usize,
@@ -37,6 +41,48 @@ impl Report {
     pub fn is_exact(&self) -> bool {
         self.losses.is_empty() && self.doubtful.is_empty()
     }
+
+    /// How far the snapshot can be trusted.
+    pub fn verdict(&self) -> Verdict {
+        match (self.is_exact(), self.checks.has_checksums) {
+            (true, true) => Verdict::Verified,
+            (true, false) => Verdict::Consistent,
+            (false, _) => Verdict::Incomplete,
+        }
+    }
+}
+
+/// How far a snapshot can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Nothing is lost or in doubt, and checksums cover the whole state.
+    Verified,
+    /// Nothing is lost or in doubt, and the sources agree. But the state rests on pages without checksums.
+    Consistent,
+    /// Something is lost or in doubt.
+    Incomplete,
+}
+
+impl Verdict {
+    /// The name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Verified => "verified",
+            Self::Consistent => "consistent",
+            Self::Incomplete => "incomplete",
+        }
+    }
+}
+
+/// What a snapshot could be checked against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checks {
+    /// Whether it comes from Dolmen's store, a snapshot that matches its hash, or a log from the founding.
+    pub has_checksums: bool,
+    /// Whether the database's other tree, brought forward with the log, was whole and could be compared with it.
+    pub has_second_tree: bool,
+    /// The number of its stored values that the log has too.
+    pub logged_values: u64,
 }
 
 /// The program that wrote the data.
@@ -73,10 +119,13 @@ pub struct Doubt {
     pub is_included: bool,
 }
 
-/// Why a key is doubtful.
+/// Why a key is doubtful, the most specific reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
+    Malformed,
+    Reverted,
     Damaged,
+    Contradicted,
     Replayed,
     Uncommitted,
     LeaseLost,
@@ -88,7 +137,10 @@ impl Reason {
     /// The name in JSON.
     pub fn name(self) -> &'static str {
         match self {
+            Self::Malformed => "malformed",
+            Self::Reverted => "earlier-version",
             Self::Damaged => "damaged",
+            Self::Contradicted => "contradicted",
             Self::Replayed => "uncertain-replay",
             Self::Uncommitted => "uncommitted-write",
             Self::LeaseLost => "lease-lost",
@@ -97,10 +149,18 @@ impl Reason {
         }
     }
 
+    /// Whether it follows from a loss alone, without evidence against this very key.
+    pub fn is_general(self) -> bool {
+        matches!(self, Self::MaybeDeleted | Self::MaybeStale)
+    }
+
     /// What it means for the key.
     pub fn text(self) -> &'static str {
         match self {
+            Self::Malformed => "its Kubernetes object cannot be decoded, and no earlier version is left",
+            Self::Reverted => "its Kubernetes object cannot be decoded, and was replaced by an earlier version",
             Self::Damaged => "its newest value is or may be damaged",
+            Self::Contradicted => "the database disagrees with the log, or with its own other tree",
             Self::Replayed => "a write was replayed on uncertain state, and may have had another result",
             Self::Uncommitted => "a later write that may have been acknowledged was not replayed",
             Self::LeaseLost => "its lease is lost, and may have ended",
@@ -119,6 +179,8 @@ pub enum Loss {
     RevisionsAfter(i64),
     /// Keys whose newest value is damaged.
     Values(usize),
+    /// Keys on which the sources disagree.
+    Disagreement(usize),
     /// Pages from before the last compaction are in the tree.
     OldPages,
     /// The checksum of a snapshot or archive is wrong, and the damage cannot be located.
@@ -151,6 +213,7 @@ impl Loss {
         match self {
             Self::Revisions(_) | Self::RevisionsAfter(_) => "revisions",
             Self::Values(_) => "values",
+            Self::Disagreement(_) => "disagreement",
             Self::OldPages => "old-pages",
             Self::Checksum => "checksum",
             Self::MetaPages => "meta-pages",
@@ -179,6 +242,8 @@ impl fmt::Display for Loss {
             }
             Self::Values(1) => f.write_str("the newest value of 1 key is or may be damaged"),
             Self::Values(count) => write!(f, "the newest values of {count} keys are or may be damaged"),
+            Self::Disagreement(1) => f.write_str("the sources disagree about 1 key"),
+            Self::Disagreement(count) => write!(f, "the sources disagree about {count} keys"),
             Self::OldPages => f.write_str("the database has pages from before its last compaction"),
             Self::Checksum => f.write_str("the file does not match its checksum, and any value may be the damaged one"),
             Self::MetaPages => {

@@ -91,13 +91,19 @@ impl Scratch {
         self.machine.store().revision()
     }
 
+    /// Call [`Machine::commit`] first.
+    pub(crate) fn tables(&self) -> Result<Tables, Error> {
+        let source = self.machine.snapshot_source().map_err(|error| self.failed(error.into()))?;
+        Ok(source.tables().clone())
+    }
+
     /// The payload of a record that an entry has made. Call [`Machine::commit`] first.
     pub(crate) fn payload(&self, revision: Revision) -> Result<Bytes, Error> {
         let payload = self.machine.store().reader().payload(revision).map_err(|error| self.failed(error.into()))?;
         payload.ok_or_else(|| self.failed("a record is missing".into()))
     }
 
-    pub(crate) fn failed(&self, source: Failure) -> Error {
+    fn failed(&self, source: Failure) -> Error {
         Error::Replay { dir: self.dir.path().parent().unwrap_or(self.dir.path()).to_owned(), source }
     }
 }

@@ -8,7 +8,7 @@ use dolmen_env::RealDisk;
 use dolmen_wal::{Location, Wal};
 
 use crate::etcd::{self, Database};
-use crate::log::Log;
+use crate::log::{Log, MAX_INDEX};
 use crate::report::Loss;
 use crate::stored::Evidence;
 use crate::{Error, Progress, anchor, store};
@@ -26,7 +26,7 @@ pub struct Source {
 }
 
 enum Data {
-    /// etcd's own database, and those that it has received from a leader.
+    /// etcd's own database, and those that it has received from a leader or written to defragment it.
     Etcd(Vec<Database>),
     Dolmen(PathBuf),
 }
@@ -51,8 +51,9 @@ impl Source {
             locks.extend(open_locked(&path)?);
         }
         let mut databases = Vec::new();
-        let received = names_in(&member.join("snap"))?.into_iter().filter(|name| name.ends_with(".snap.db"));
-        for path in received.map(|name| member.join("snap").join(name)).chain([database.clone()]) {
+        let is_database = |name: &String| name.ends_with(".snap.db") || name.starts_with("db.tmp.");
+        let others = names_in(&member.join("snap"))?.into_iter().filter(is_database);
+        for path in others.map(|name| member.join("snap").join(name)).chain([database.clone()]) {
             databases.extend(open_locked(&path)?.map(|file| Database { path, file, is_damaged: false }));
         }
         let has_store = exists(&store)?;
@@ -124,6 +125,13 @@ impl Source {
         self.log_location().is_some_and(|at| matches!(Wal::is_incomplete(&RealDisk, at), Ok(true)))
     }
 
+    /// etcd names each `.snap` file after the term and index of an entry that it has applied. 0 if there is none.
+    fn last_snapshot_index(&self) -> Result<u64, Error> {
+        let Some(member) = self.member.as_ref().filter(|_| matches!(self.data, Data::Etcd(_))) else { return Ok(0) };
+        let index = |name: &String| u64::from_str_radix(name.strip_suffix(".snap")?.split_once('-')?.1, 16).ok();
+        Ok(names_in(&member.join("snap"))?.iter().filter_map(index).max().unwrap_or(0).min(MAX_INDEX))
+    }
+
     pub(crate) fn read(&self, progress: Progress<'_>) -> Result<Evidence, Error> {
         let read_log = || match &self.wal_dir {
             Some(dir) => {
@@ -156,6 +164,7 @@ impl Source {
             // The slots lag behind the log, so even a state that reaches their index may lack acknowledged writes.
             evidence.losses.push(Loss::IncompleteLog);
         }
+        evidence.log.lost_end = evidence.log.lost_end.max(self.last_snapshot_index()?);
         evidence.damaged_files.extend(evidence.log.damaged_files.iter().cloned());
         if evidence.records.all.is_empty() && evidence.states[0].tables.is_empty() && evidence.log.entries.is_empty() {
             return Err(Error::NothingLeft);

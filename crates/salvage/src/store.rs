@@ -60,6 +60,7 @@ pub(crate) fn read(
         has_users: state.tables.len(Table::AuthUsers) > 0,
         states: vec![state],
         log: read_log()?,
+        matches_checksum: false,
         losses: Vec::new(),
         damaged_files: remains.damaged_files.iter().map(|name| dir.join(name)).collect(),
     })
@@ -111,6 +112,7 @@ impl ScanVisitor for Reader<'_> {
             lease: meta.lease,
             payload,
             is_tombstone: meta.tombstone,
+            is_object: false,
             condition,
         });
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use dolmen_revlog::{Table, Tables};
-use dolmen_types::{LogPosition, Revision};
+use dolmen_types::{Index, LogPosition, Revision};
 
 use crate::log::Log;
 use crate::records::{RecordId, Records};
@@ -19,13 +19,15 @@ pub(crate) struct Evidence {
     pub log: Log,
     /// Whether any page, used or not, has a user.
     pub has_users: bool,
+    /// Whether the data is a snapshot that matches its hash.
+    pub matches_checksum: bool,
     /// What no replay can make up for.
     pub losses: Vec<Loss>,
     pub damaged_files: Vec<PathBuf>,
 }
 
-/// One account of the data: a tree of etcd's database, or Dolmen's store.
-#[derive(Default)]
+/// One source of the data: a tree of etcd's database, or Dolmen's store.
+#[derive(Clone, Default)]
 pub(crate) struct StoredState {
     /// In revision order, each revision once. It includes those after [`Self::revision`].
     pub records: Vec<RecordId>,
@@ -50,6 +52,16 @@ pub(crate) struct StoredState {
     /// The highest index that a later state may have had, as far as anything shows it. The log must reach it.
     pub later_index: u64,
     pub losses: Vec<Loss>,
+    /// The same tree if its top page is an old one, so that it is only a part of the real tree. `None` if the file has no
+    /// key's last value before the tree's first record.
+    pub unbounded: Option<Box<StoredState>>,
+}
+
+impl StoredState {
+    /// Whether it is the empty cluster before the first entry.
+    pub(crate) fn is_founding(&self) -> bool {
+        self.is_verified && self.position.index == Index::ZERO && self.revision == Some(1)
+    }
 }
 
 /// Whether a later state was stored. It does not matter if the log continues from this one.

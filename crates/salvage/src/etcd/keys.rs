@@ -47,18 +47,25 @@ pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, h
             }
         }
     }
+    let in_tree: Vec<RecordId> = parts.iter().flat_map(Part::records).collect();
     // No compaction removes a value of its own revision. A tree that ends before one has an old page on the way to its end.
+    // That may be its top page, and then its beginning is lost too.
     let is_at_compaction = |record: &Record| record.main == compact && !record.is_tombstone;
     if !is_after_loss && last_in_tree < Some(compact) && records.all.iter().any(is_at_compaction) {
+        gaps.extend(in_tree.first().map(|id| Revision::default()..records[*id].revision()));
         gaps.push(Revision::new(last_in_tree.unwrap_or(0) + 1, 0)..uncompacted);
         is_after_loss = true;
     }
     let revision = (!is_after_loss).then(|| last_in_tree.unwrap_or(0).max(compact));
 
     // Loose records count only where the tree lacks some: free pages may have those of the cluster before a restore.
-    let in_tree: Vec<RecordId> = parts.iter().flat_map(Part::records).collect();
-    let mut open =
-        [gaps.clone(), uncompacted_gaps(records, &in_tree, &has_predecessor, uncompacted, revision)].concat();
+    let mut open = uncompacted_gaps(records, &in_tree, &has_predecessor, uncompacted, revision);
+    // Whatever has taken the first records after a compaction may have taken those before them too.
+    let across = open
+        .iter()
+        .filter(|gap| gap.start < uncompacted && compact > 1 && !gaps.iter().any(|lost| lost.end == uncompacted));
+    gaps.extend(across.map(|gap| gap.start..uncompacted).collect::<Vec<_>>());
+    open.extend(gaps.clone());
     let last = in_tree.last().map_or(Revision::default(), |id| records[*id].revision());
     let end = revision.map_or(last, |revision| Revision::new(revision + 1, 0));
     open.push(end..Revision::end_of(i64::MAX));

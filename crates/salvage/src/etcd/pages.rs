@@ -70,13 +70,13 @@ impl Pages {
         let number = records.files.add_open(path, file.try_clone().map_err(Error::reading(path))?);
         let has_trailer = file.metadata().map_err(Error::reading(path))?.len() > len;
         let mut hasher = has_trailer.then(Sha256::default);
-        let mut scan =
-            Scan { pages: Self::default(), records, file: number, run: BytesMut::new(), wanted: 0, start: 0 };
+        let (pages, run) = (Self::default(), BytesMut::new());
+        let mut scan = Scan { pages, records, file: number, bad_blocks: Vec::new(), run, wanted: 0, start: 0 };
         let mut has_skipped = false;
         let mut chunk = vec![0; CHUNK_BYTES];
         for offset in (0..len).step_by(CHUNK_BYTES) {
             let chunk = &mut chunk[..(len - offset).min(CHUNK_BYTES as u64) as usize];
-            read_around_bad_blocks(file, chunk, offset);
+            scan.bad_blocks.extend(read_around_bad_blocks(file, chunk, offset));
             hasher.iter_mut().for_each(|hasher| hasher.update(chunk));
             if offset == 0 {
                 scan.pages.size = page_size(chunk);
@@ -208,6 +208,8 @@ struct Scan<'a> {
     pages: Pages,
     records: &'a mut Records,
     file: u32,
+    /// What the disk could not read so far, in order.
+    bad_blocks: Vec<Range<u64>>,
     /// The page with number `start`, and as much of its overflow as was read. Its header claims `wanted` bytes.
     run: BytesMut,
     wanted: usize,
@@ -273,7 +275,7 @@ impl Scan<'_> {
             let start = end - inline.bytes().len();
             self.records_of(&inline, &bytes.slice(start..end), place.offset + start as u64, false)
         });
-        Some(Page::Rows { place, first_key, inline_records })
+        (!place.overlaps(&self.bad_blocks)).then_some(Page::Rows { place, first_key, inline_records })
     }
 
     /// Keeps the valid records of the leaf at `offset`, and returns them if all are. `is_cut`: its overflow is incomplete.
@@ -297,12 +299,14 @@ impl Scan<'_> {
         }
         if is_overwritten {
             // Damage that has hit one element may have hit the inside of its neighbours.
-            self.records.all[first as usize..].iter_mut().for_each(|record| record.condition = Condition::Suspect);
+            self.records.all[first as usize..]
+                .iter_mut()
+                .for_each(|record| record.condition = record.condition.max(Condition::Suspect));
         }
         is_whole.then(|| first..self.records.next_id())
     }
 
-    fn record(&self, index: usize, element: &RawLeaf<'_>, run: &Bytes, offset: u64) -> Option<Record> {
+    fn record(&mut self, index: usize, element: &RawLeaf<'_>, run: &Bytes, offset: u64) -> Option<Record> {
         let (revision, is_tombstone) = Revision::from_bolt_key(element.key)?;
         let start = start_of(index, element) + element.key.len();
         let range = start..start + element.value.len();
@@ -312,19 +316,26 @@ impl Scan<'_> {
             && stored.version > 0;
         let is_valid = range.is_empty() && !is_tombstone || !stored.key.is_empty() && (is_tombstone || is_put);
         let is_in_range = (1..=crate::base::MAX_REVISION).contains(&revision.main) && element.flags == 0;
-        (is_valid && is_in_range).then_some(Record {
+        let mut record = (is_valid && is_in_range).then_some(Record {
             key: self.records.key_id(&stored.key),
             main: revision.main,
             sub: u32::try_from(revision.sub).ok().filter(|sub| *sub < 1 << 30)?,
             lease: stored.lease,
             payload: Place { file: self.file, offset: offset + start as u64, len: range.len() as u32 },
             is_tombstone,
+            is_object: crate::objects::is_object(&stored),
             condition: if has_zeroed_page(run, range, self.pages.size) {
                 Condition::Suspect
             } else {
                 Condition::Intact
             },
-        })
+        })?;
+        if record.payload.overlaps(&self.bad_blocks) {
+            let key_only = KeyValue { key: stored.key, ..KeyValue::default() };
+            record.payload = self.records.files.keep(key_only.encode_to_vec().into());
+            record.condition = Condition::Lost;
+        }
+        Some(record)
     }
 
     fn offset(&self) -> u64 {

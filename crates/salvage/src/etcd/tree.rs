@@ -1,5 +1,6 @@
 //! Follows a root page to the leaves of all buckets, and notes which key ranges are lost on the way.
 
+use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use super::{keys, tables};
 use crate::Error;
 use crate::base::MAX_REVISION;
 use crate::log::MAX_INDEX;
-use crate::records::{RecordId, Records};
+use crate::records::{KeyId, Record, RecordId, Records};
 use crate::stored::StoredState;
 
 /// No real tree is deeper. A cycle ends here.
@@ -21,6 +22,7 @@ const MAX_DEPTH: usize = 16;
 const BUCKET_HEADER_BYTES: usize = 16;
 
 /// A part of bucket `key`. The parts of a tree are in order.
+#[derive(Clone)]
 pub(super) enum Part {
     Records(Range<RecordId>),
     Lost(Range<Revision>),
@@ -101,6 +103,11 @@ impl Tree {
         tree.take_positions();
         if let Some(value) = bucket("key") {
             tree.parts = walker.parts(root, value);
+            // No parent says where the top page must begin, so it counts only if nothing speaks against it.
+            let is_damaged = tree.parts.iter().any(|part| matches!(part, Part::Lost(_)));
+            if is_damaged || root_of(value).is_some_and(|top| walker.has_sibling_before(top)) {
+                tree.parts.splice(..0, lost_beginning(&tree.parts, records));
+            }
         }
         tree.is_whole = tree.lost_tables.is_empty() && !tree.parts.iter().any(|part| matches!(part, Part::Lost(_)));
         Ok(Some(tree))
@@ -142,6 +149,37 @@ impl Tree {
             ..StoredState::default()
         }
     }
+
+    /// See [`StoredState::unbounded`].
+    pub(super) fn unbounded(&self, state: &StoredState, pages: &Pages, records: &Records) -> Option<StoredState> {
+        let end = Revision::new(state.revision? + 1, 0);
+        let before = lost_beginning(&self.parts, records)?;
+        let after = Part::Lost(end..Revision::end_of(MAX_REVISION));
+        let parts = [&[before], &self.parts[..], &[after]].concat();
+        let keys::Keys { records, revision, gaps } =
+            keys::arrange(&parts, state.compact, records, &pages.has_predecessor);
+        Some(StoredState { records, revision, gaps, ..state.clone() })
+    }
+}
+
+/// All before the first part, if the file has a key's last value there.
+fn lost_beginning(parts: &[Part], records: &Records) -> Option<Part> {
+    let start = |part: &Part| match part {
+        Part::Records(ids) => ids.clone().next().map(|id| records[id].revision()),
+        Part::Lost(lost) => Some(lost.start),
+    };
+    let first = parts.iter().find_map(start).unwrap_or(Revision::end_of(MAX_REVISION));
+    let mut last: HashMap<KeyId, &Record> = HashMap::new();
+    for record in records.all.iter().filter(|record| record.revision() < first && !record.is_marker()) {
+        last.insert(record.key, record);
+    }
+    for record in &records.all {
+        if let Some(last) = last.get_mut(&record.key).filter(|last| last.revision() < record.revision()) {
+            *last = record;
+        }
+    }
+    let has_value = last.values().any(|record| record.revision() < first && !record.is_tombstone);
+    has_value.then(|| Part::Lost(Revision::default()..first))
 }
 
 /// The page inside the value of a bucket, if it has no pages of its own.
@@ -184,6 +222,21 @@ impl<'a> Walker<'a> {
             Some(page @ Page::Rows { first_key, .. }) if fits(first_key, first_key) => met.push(Met::Leaf(page)),
             _ => met.push(Met::Lost(from, to)),
         }
+    }
+
+    /// Whether any branch has a child that begins where this page does, after an intact child of the same kind.
+    fn has_sibling_before(&self, number: u64) -> bool {
+        let kind_and_key = |number: u64| match self.pages.by_number.get(&number)? {
+            Page::Branch(children) => Some((true, children[0].0.to_vec())),
+            Page::Records(ids) => Some((false, self.bolt_key(ids.start))),
+            Page::Rows { .. } => None,
+        };
+        let Some((is_branch, first)) = kind_and_key(number) else { return false };
+        self.pages.by_number.values().any(|page| {
+            let Page::Branch(children) = page else { return false };
+            let before = children.iter().position(|(key, _)| *key == first).and_then(|at| at.checked_sub(1));
+            before.is_some_and(|at| kind_and_key(children[at].1) == Some((is_branch, children[at].0.to_vec())))
+        })
     }
 
     fn bolt_key(&self, id: RecordId) -> Vec<u8> {

@@ -53,7 +53,7 @@ impl LoggedValues {
     pub(super) fn compare(&self, records: &mut Records, log: &Log) -> Result<(), Error> {
         for id in 0..records.next_id() {
             let record = records[id];
-            if record.is_tombstone || !self.keys.contains(&record.key) {
+            if record.is_tombstone || record.condition == Condition::Lost || !self.keys.contains(&record.key) {
                 continue;
             }
             let payload = records.payload(id)?;

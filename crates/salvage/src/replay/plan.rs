@@ -13,6 +13,7 @@ use crate::base::Base;
 use crate::doubts::Doubts;
 use crate::log::Log;
 use crate::output::assumed_lease;
+use crate::ranges::{Ranges, detached};
 use crate::records::{KeyId, RecordId};
 use crate::report::Reason;
 use crate::request::Kind;
@@ -36,6 +37,8 @@ pub(super) struct Plan {
     /// Whether the base's last records may be lost, and the log does not show where it stands. Entries may then replace
     /// values by older ones.
     pub is_end_unknown: bool,
+    /// Whether the base has records that are later than the log's last entry.
+    pub is_ahead_of_log: bool,
     /// Whether a compaction that the replay repeats has already removed records from the base.
     pub is_base_pruned: bool,
     /// Whether there was a later state than the replay leads to.
@@ -53,7 +56,7 @@ pub(super) struct Plan {
 #[derive(Default)]
 struct Needs {
     keys: HashSet<KeyId>,
-    ranges: Vec<KeyRange>,
+    ranges: Ranges,
     /// For each lease, the first entry that uses it; `None` if that is its grant.
     leases: HashMap<i64, Option<u64>>,
     revoked: HashMap<i64, u64>,
@@ -115,6 +118,7 @@ impl Plan {
             last_shown: commit.max(log.lost_end),
             partly_stored,
             is_end_unknown,
+            is_ahead_of_log: matches!(anchor, Some(Anchor::BeyondLog)),
             is_base_pruned: false,
             later,
             logged_voters: log.voters(),
@@ -152,7 +156,7 @@ impl Plan {
                 continue;
             }
             let key = records.key(id)?;
-            if is_named || needs.is_in_range(&key) {
+            if is_named || needs.ranges.contains(&key) {
                 doubts.load(key, record, base.doubt(record).or(self.is_end_unknown.then_some(Reason::MaybeStale)));
                 loaded.push(id);
                 // It existed before the replay, even if a failed grant names it first.
@@ -167,6 +171,7 @@ impl Plan {
 
     fn needs(&self, evidence: &Evidence) -> Result<Needs, Error> {
         let mut needs = Needs::default();
+        let mut ranges = Vec::new();
         let entries = evidence.log.after(self.first - 1).iter();
         for logged in entries.filter(|logged| matches!(logged.kind, Kind::Keys | Kind::Leases)) {
             let request = evidence.log.request(logged)?;
@@ -174,11 +179,7 @@ impl Plan {
             for range in request.deletions.iter().chain(&request.conditions) {
                 match range {
                     KeyRange::Single(key) => drop(needs.keys.insert(evidence.records.key_id(key))),
-                    // A copy does not keep the entry in memory.
-                    KeyRange::Range(start, end) => {
-                        needs.ranges.push(KeyRange::Range(start.to_vec().into(), end.to_vec().into()));
-                    }
-                    KeyRange::From(start) => needs.ranges.push(KeyRange::From(start.to_vec().into())),
+                    range => ranges.push(detached(range)),
                 }
             }
             if let Some(grant) = &request.fields.lease_grant {
@@ -199,7 +200,7 @@ impl Plan {
             }
         }
         needs.leases.remove(&0);
-        needs.merge_ranges();
+        needs.ranges = Ranges::new(ranges);
         Ok(needs)
     }
 
@@ -229,26 +230,4 @@ fn repeat_from(log: &Log, last: u64, index: u64) -> Result<u64, Error> {
         }
     }
     Ok(last.min(index))
-}
-
-impl Needs {
-    /// Sorts the ranges, and joins those that overlap.
-    fn merge_ranges(&mut self) {
-        self.ranges.sort_by(|one, other| one.start().cmp(other.start()));
-        self.ranges.dedup_by(|next, kept| {
-            let overlaps = kept.contains(next.start());
-            if overlaps {
-                *kept = match kept.end().zip(next.end()) {
-                    Some((one, other)) => KeyRange::Range(kept.start().clone(), one.max(other)),
-                    None => KeyRange::From(kept.start().clone()),
-                };
-            }
-            overlaps
-        });
-    }
-
-    fn is_in_range(&self, key: &[u8]) -> bool {
-        let begun = self.ranges.partition_point(|range| range.start() <= key);
-        self.ranges[..begun].last().is_some_and(|range| range.contains(key))
-    }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use bytes::Bytes;
-use dolmen_bolt::BoltReader;
 use dolmen_proto::authpb::Permission;
 use dolmen_proto::etcdserverpb::{AuthRoleAddRequest, AuthRoleGrantPermissionRequest};
 use dolmen_proto::membershippb::ClusterVersionSetRequest;
@@ -12,7 +11,7 @@ use dolmen_proto::raftpb::{ConfChange, EntryType};
 use dolmen_salvage::{Authentication, Basis, Error, Loss, Options, Reason, Source, Step};
 use prost::Message;
 
-use crate::member::{Member, edit, entries, find};
+use crate::member::{Member, commit, edit, entries, find};
 use crate::requests::{Request, create, delete, grant, put, revoke};
 
 fn puts(prefix: &str) -> Vec<Request> {
@@ -167,15 +166,8 @@ fn an_interruption_leaves_no_temporary_folder() {
 
 /// Commits a transaction that sets the database's index in the log.
 fn commit_index(database: &mut Vec<u8>, index: u64) {
-    let reader = BoltReader::open(Bytes::from(database.clone())).unwrap();
-    let mut edit = reader.edit().unwrap();
     let row = (Bytes::from("consistent_index"), Bytes::copy_from_slice(&index.to_be_bytes()));
-    edit.replace(b"meta", &BTreeMap::from([row])).unwrap();
-    let patch = edit.finish().unwrap();
-    database.resize(patch.len as usize, 0);
-    for (offset, bytes) in [(patch.offset, patch.pages.clone()), patch.commit()] {
-        database[offset as usize..][..bytes.len()].copy_from_slice(&bytes);
-    }
+    commit(database, |edit| edit.replace(b"meta", &BTreeMap::from([row])).unwrap());
 }
 
 #[test]

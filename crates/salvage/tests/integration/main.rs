@@ -7,3 +7,4 @@ mod evidence;
 mod history;
 mod member;
 mod requests;
+mod sources;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_bolt::{BoltWriter, PagePlan};
+use dolmen_bolt::{BoltReader, BoltWriter, Edit, PagePlan};
 use dolmen_env::{Mono, RealDisk, SimDisk};
 use dolmen_machine::{Config, Machine};
 use dolmen_proto::raftpb::{Entry, HardState};
@@ -24,6 +24,29 @@ pub fn entries(index: u64, term: u64, requests: &[Request]) -> Vec<Entry> {
     requests.iter().zip(index..).map(entry).collect()
 }
 
+/// The database of a member that has applied `stored`.
+pub fn database_of(stored: &[Request]) -> Vec<u8> {
+    let mut machine = Machine::open(Arc::new(SimDisk::new(1)), Path::new("/store"), Config::default()).unwrap();
+    for entry in entries(1, 2, stored) {
+        machine.apply(&entry, Mono::default()).unwrap();
+    }
+    machine.commit();
+    let source = machine.snapshot_source().unwrap();
+    BoltWriter::new(Vec::new()).write(&PagePlan::new(&source).unwrap(), &source).unwrap()
+}
+
+/// Commits a transaction with these changes. The tree before it stays whole.
+pub fn commit(database: &mut Vec<u8>, change: impl FnOnce(&mut Edit<'_, Bytes>)) {
+    let reader = BoltReader::open(Bytes::from(database.clone())).unwrap();
+    let mut edit = reader.edit().unwrap();
+    change(&mut edit);
+    let patch = edit.finish().unwrap();
+    database.resize(patch.len as usize, 0);
+    for (offset, bytes) in [(patch.offset, patch.pages.clone()), patch.commit()] {
+        database[offset as usize..][..bytes.len()].copy_from_slice(&bytes);
+    }
+}
+
 pub struct Member {
     pub dir: TempDir,
 }
@@ -37,15 +60,8 @@ impl Member {
     /// `appends`: entries, each list followed by a hard state with their term and this commit index.
     pub fn with_log(stored: &[Request], appends: &[(Vec<Entry>, u64)]) -> Self {
         let member = Self { dir: tempfile::tempdir().unwrap() };
-        let mut machine = Machine::open(Arc::new(SimDisk::new(1)), Path::new("/store"), Config::default()).unwrap();
-        for entry in entries(1, 2, stored) {
-            machine.apply(&entry, Mono::default()).unwrap();
-        }
-        machine.commit();
-        let source = machine.snapshot_source().unwrap();
-        let database = BoltWriter::new(Vec::new()).write(&PagePlan::new(&source).unwrap(), &source).unwrap();
         fs::create_dir_all(member.path("snap")).unwrap();
-        fs::write(member.database(), database).unwrap();
+        fs::write(member.database(), database_of(stored)).unwrap();
 
         let metadata = Metadata { node_id: MemberId::new(7).unwrap(), cluster_id: 9 };
         let options = WalOptions { segment_bytes: 1 << 18 };

@@ -32,8 +32,8 @@ pub static COMMAND: Command = Command {
     short: "Recover a snapshot from a damaged data directory, when there is no backup",
     long: "Recovers a snapshot from a damaged data directory of etcd or Dolmen, a database or a snapshot. It only reads them.\n\n\
            If the other members still have a quorum, replace this member instead.\n\n\
-           Exit codes: 0 the snapshot has exactly the state at its revision, and nothing shows a later one;\n\
-           3 it was written, and the report names what is lost or doubtful; any other, nothing was written.\n",
+           Exit codes: 0 the snapshot is verified by checksums, or consistent with all files;\n\
+           3 it is incomplete, and the report names what is lost or doubtful; any other, nothing was written.\n",
     example: "  dolmen salvage /var/lib/etcd --to salvaged.db\n  \
               dolmen salvage /var/lib/etcd --plan -w json   # list all doubtful keys, and write nothing\n  \
               dolmen salvage damaged.db.gz --to salvaged.db",
@@ -102,6 +102,7 @@ fn label(step: Step) -> &'static str {
         Step::ReadData => "reading the data",
         Step::ReadLog => "reading the log",
         Step::Replay => "replaying the log",
+        Step::Check => "checking the keys",
         Step::Write => "writing the snapshot",
     }
 }
@@ -152,7 +153,7 @@ fn root_password(call: &Call) -> Result<Option<String>, Failure> {
     // The value is not shown: it may be the password itself.
     let text = fs::read_to_string(call.text("root-password-file"))
         .map_err(|error| Failure::new(2, format!("cannot read the file of --root-password-file: {error}")))?;
-    match text.lines().collect::<Vec<_>>()[..] {
+    match text.trim_end_matches('\r').lines().collect::<Vec<_>>()[..] {
         [password] if (1..=72).contains(&password.len()) => Ok(Some(password.to_owned())),
         _ => Err(Failure::new(2, "the file of --root-password-file must have one line of 1 to 72 bytes")),
     }

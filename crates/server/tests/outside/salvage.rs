@@ -144,7 +144,8 @@ fn an_older_or_replaced_log_is_not_exact() {
 fn a_snapshot_that_does_not_match_its_checksum_is_never_exact() {
     let golden = golden!();
     let member = Member::new(|_| {});
-    assert_eq!(member.report("snapshot.db", 0)["keys"], KEYS);
+    let whole = member.report("snapshot.db", 0);
+    assert!(whole["keys"] == KEYS && whole["verdict"] == "verified" && whole["exact"] == true, "{whole}");
     damage(member.at("snapshot.db"), "value07value07");
     let report = member.report("snapshot.db", 3);
     assert!(
@@ -152,6 +153,35 @@ fn a_snapshot_that_does_not_match_its_checksum_is_never_exact() {
         "{report}"
     );
     golden.output(run(&["salvage", &member.at("snapshot.db"), "--to", &member.at("salvaged.db")]).exits(3));
+}
+
+#[test]
+fn a_database_without_a_hash_is_only_consistent() {
+    let golden = golden!();
+    let member = Member::new(|_| {});
+    let file = OpenOptions::new().write(true).open(member.at("snapshot.db")).unwrap();
+    file.set_len(file.metadata().unwrap().len() - 32).unwrap();
+    assert_eq!(member.report("snapshot.db", 0)["verdict"], "consistent");
+    golden.output(run(&["salvage", &member.at("snapshot.db"), "--plan"]).ok());
+}
+
+#[test]
+fn the_report_begins_with_missing_objects_by_kind_and_namespace() {
+    let keys = ["pods/shop/a", "pods/shop/b", "minions/node"];
+    let member = Member::new(|server| {
+        for key in keys {
+            server.run(&format!("put /registry/{key} lost")).ok();
+        }
+        server.run(&format!("put /filler {}", "filler".repeat(200))).ok();
+        for key in keys {
+            server.run(&format!("put /registry/{key} --ignore-value")).ok();
+        }
+    });
+    // What is left of the log names these keys, but does not have their values.
+    damage(member.file("wal", "wal"), "/registry/pods/shop/a");
+    fs::remove_dir_all(member.at("data/member/store")).unwrap();
+    let said = run(&["salvage", &member.at("data"), "--plan"]).exits(3);
+    said.names("3 keys may be missing").names("minions: 1").names("pods in shop: 2");
 }
 
 #[test]
@@ -177,6 +207,19 @@ fn authentication_stays_on_and_doubtful_users_are_left_out() {
         server.run(&format!("get /k00 --user {user}")).exits(2);
     }
     assert_eq!(count(&server, "--user root:new"), KEYS);
+}
+
+#[test]
+fn a_lone_carriage_return_is_no_part_of_the_password() {
+    let member = Member::new(|server| {
+        for line in ["user add root:old", "user grant-role root root", "auth enable"] {
+            server.run(line).ok();
+        }
+    });
+    let (data, file, password) = (member.at("data"), member.at("salvaged.db"), member.at("password"));
+    fs::write(&password, "new\r").unwrap();
+    run(&["salvage", &data, "--to", &file, "--root-password-file", &password]).ok();
+    assert_eq!(count(&member.restore("salvaged.db"), "--user root:new"), KEYS);
 }
 
 #[test]

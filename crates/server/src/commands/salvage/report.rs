@@ -6,7 +6,8 @@ use std::path::Path;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Call, escape, humanize, print};
-use dolmen_salvage::{Authentication, Basis, Doubt, Loss, Program, Reason, Report};
+use dolmen_kubernetes::Layout;
+use dolmen_salvage::{Authentication, Basis, Doubt, Loss, Program, Reason, Report, Verdict};
 
 /// The text names this many losses, damaged files, and keys for each reason. JSON has all.
 const SHOWN: usize = 8;
@@ -29,11 +30,19 @@ pub fn print_json(report: &Report, target: Option<&Path>) {
         let object = Object::new().bytes("key", &doubt.key).text("reason", doubt.reason.name());
         object.boolean("included", doubt.is_included).end()
     };
+    let checks = Object::new()
+        .boolean("checksums", report.checks.has_checksums)
+        .boolean("secondTree", report.checks.has_second_tree)
+        .uint("loggedValues", report.checks.logged_values);
     let object = Object::new()
         .text_or_none("file", &target.map(Path::to_string_lossy).unwrap_or_default())
         .text("program", if report.program == Program::Etcd { "etcd" } else { "dolmen" })
         .int("revision", report.revision)
+        .text("verdict", report.verdict().name())
         .boolean("exact", report.is_exact())
+        .uint("index", report.index)
+        .uint("latestIndex", report.latest_index)
+        .raw("checks", &checks.end())
         .uint("keys", report.keys)
         .uint("leases", report.leases as u64)
         .uint("users", report.users as u64)
@@ -89,12 +98,92 @@ fn first_few(mut lines: Vec<String>) -> Vec<String> {
 }
 
 fn verdict(call: &Call, report: &Report) -> Vec<String> {
-    let mut lines = Vec::new();
-    if report.is_exact() {
-        lines.push("It is exact: it has the state at that revision, and nothing shows a later one.".to_owned());
-    } else {
-        lines.push("It is NOT exact:".to_owned());
-        lines.extend(first_few(report.losses.iter().map(Loss::to_string).collect()));
+    let mut lines = match report.verdict() {
+        Verdict::Verified => {
+            vec![
+                "It is verified: checksums cover the state at that revision, and no file shows a later one.".to_owned(),
+            ]
+        }
+        Verdict::Consistent => consistent(report),
+        Verdict::Incomplete => incomplete(call, report),
+    };
+    let limits = limits(report);
+    if !limits.is_empty() {
+        lines.push("What these files cannot tell:".to_owned());
+        lines.extend(first_few(limits));
+    }
+    lines
+}
+
+fn consistent(report: &Report) -> Vec<String> {
+    let tree = match report.checks.has_second_tree {
+        true => "  the database's two trees lead to the same keys",
+        false => "  the database has no second whole tree to compare with",
+    };
+    let log = match report.checks.logged_values {
+        0 => "  the log confirms none of the stored values".to_owned(),
+        count => format!("  the log confirms {count} of the stored values"),
+    };
+    vec!["It is consistent: no file contradicts it, or shows a later state.".to_owned(), tree.to_owned(), log]
+}
+
+/// What is missing, then the keys with evidence against them, and then the general doubt.
+fn incomplete(call: &Call, report: &Report) -> Vec<String> {
+    let mut lines = vec!["It is INCOMPLETE.".to_owned()];
+    let (included, missing): (Vec<&Doubt>, Vec<&Doubt>) = report.doubtful.iter().partition(|doubt| doubt.is_included);
+    if !missing.is_empty() {
+        lines.push(format!("{} may be missing:", humanize::count(missing.len() as u64, "key")));
+        lines.extend(first_few(by_kind(&missing)));
+    }
+    lines.extend(losses(report));
+    // A wrong checksum casts the same doubt on every key.
+    let is_general = |doubt: &&Doubt| {
+        doubt.reason.is_general() || doubt.reason == Reason::Damaged && report.losses.contains(&Loss::Checksum)
+    };
+    let (general, specific): (Vec<&Doubt>, Vec<&Doubt>) = included.into_iter().partition(is_general);
+    let mut by_reason: BTreeMap<Reason, Vec<String>> = BTreeMap::new();
+    specific.iter().for_each(|doubt| by_reason.entry(doubt.reason).or_default().push(escape::name(&doubt.key)));
+    for (reason, names) in by_reason {
+        lines.push(format!("{}, where {}:", humanize::count(names.len() as u64, "doubtful key"), reason.text()));
+        lines.extend(first_few(names));
+        if reason == Reason::Malformed {
+            lines.push(
+                "  such a key breaks every list of its kind: after the restore, remove it with `etcdctl del`".into(),
+            );
+        }
+    }
+    if !general.is_empty() {
+        let keys = humanize::count(general.len() as u64, if specific.is_empty() { "key" } else { "other key" });
+        lines.push(format!("What is lost may also have affected {keys}, but nothing points to a particular one."));
+    }
+    if !report.doubtful.is_empty() || report.losses.len() > SHOWN + 1 {
+        lines.push(format!("To list all: {} --plan -w json", again(call)));
+    }
+    lines
+}
+
+/// Counts Kubernetes' objects by kind and namespace, and names all other keys.
+fn by_kind(doubts: &[&Doubt]) -> Vec<String> {
+    let layout = Layout::default();
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut others = Vec::new();
+    for doubt in doubts {
+        let Some(name) = layout.name(&doubt.key) else {
+            others.push(escape::name(&doubt.key));
+            continue;
+        };
+        let namespace = name.namespace.filter(|_| name.resource != "namespaces");
+        let place = namespace.map(|namespace| format!(" in {}", escape::name(namespace))).unwrap_or_default();
+        *counts.entry(escape::name(name.resource.as_bytes()) + &place).or_default() += 1;
+    }
+    counts.into_iter().map(|(kind, count)| format!("{kind}: {count}")).chain(others).collect()
+}
+
+fn losses(report: &Report) -> Vec<String> {
+    let mut lines = first_few(report.losses.iter().map(Loss::to_string).collect());
+    if report.latest_index > report.index {
+        lines
+            .push(format!("  it reaches log entry {}, and the files show entry {}", report.index, report.latest_index));
     }
     if report.losses.contains(&Loss::Log) {
         lines.push("  if the member ran with --wal-dir, salvage again with that flag".to_owned());
@@ -104,21 +193,8 @@ fn verdict(call: &Call, report: &Report) -> Vec<String> {
             "  check that the right disk is mounted for the log, and that no mount covers another log".to_owned(),
         );
     }
-    let mut by_reason: BTreeMap<Reason, Vec<&Doubt>> = BTreeMap::new();
-    report.doubtful.iter().for_each(|doubt| by_reason.entry(doubt.reason).or_default().push(doubt));
-    for (reason, doubts) in &by_reason {
-        lines.push(format!("{}, where {}:", humanize::count(doubts.len() as u64, "doubtful key"), reason.text()));
-        let name =
-            |doubt: &&Doubt| escape::name(&doubt.key) + if doubt.is_included { "" } else { "  (not in the snapshot)" };
-        lines.extend(first_few(doubts.iter().map(name).collect()));
-    }
-    if report.losses.len() > SHOWN + 1 || by_reason.values().any(|doubts| doubts.len() > SHOWN + 1) {
-        lines.push(format!("To list all: {} --plan -w json", again(call)));
-    }
-    let limits = limits(report);
-    if !limits.is_empty() {
-        lines.push("What these files cannot tell:".to_owned());
-        lines.extend(first_few(limits));
+    if !lines.is_empty() {
+        lines.insert(0, "What is lost:".to_owned());
     }
     lines
 }
@@ -133,8 +209,12 @@ fn again(call: &Call) -> Suggestion {
 fn limits(report: &Report) -> Vec<String> {
     let limits = [
         (
-            report.program == Program::Etcd && report.basis != Basis::Log,
+            report.program == Program::Etcd && report.basis != Basis::Log && !report.checks.has_checksums,
             "etcd's pages have no checksums, so a changed value or an old page may go unnoticed",
+        ),
+        (
+            report.program == Program::Etcd && report.basis != Basis::Log && report.checks.has_checksums,
+            "a snapshot's hash does not show damage from before it was saved",
         ),
         (
             !report.is_exact() && report.replayed_entries > 0,
@@ -180,7 +260,7 @@ fn next_steps(call: &Call, report: &Report, target: Option<&Path>) -> Vec<String
     ];
     if report.voters > 1 {
         lines.push(
-            "Otherwise stop all members, salvage each, and compare the reports: an exact file may be far behind."
+            "Otherwise stop all members, salvage each, and compare the reports: even a verified file may be far behind."
                 .to_owned(),
         );
         lines.push(

@@ -48,7 +48,7 @@ pub fn three_damages(plane: &mut ControlPlane) -> Result {
         // The page shows an exact result. Which files are damaged differs, and so does the replay.
         let (code, report) = node.attempt(&salvage.command)?;
         println!("$ {}\n{report}", salvage.command);
-        if code != 0 || !report.contains("It is exact") {
+        if code != 0 || !["It is verified", "It is consistent"].iter().any(|verdict| report.contains(verdict)) {
             return Err(format!("salvage exits with {code}"));
         }
         node.paste(restore)?;

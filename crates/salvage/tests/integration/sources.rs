@@ -1,0 +1,252 @@
+//! The trees, the log and the other files must agree, and each fills the gaps of the others.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use bytes::Bytes;
+use dolmen_bolt::raw::RawPage;
+use dolmen_bolt::{BoltReader, PAGE_SIZE, Source as _};
+use dolmen_salvage::{Loss, Options, Reason, Report, Source, Step, Verdict};
+
+use crate::history::State;
+use crate::member::{Member, commit, database_of, edit, find};
+use crate::requests::{Request, compact, create, delete, put, update};
+
+const KEYS: usize = 40;
+
+fn value(name: &str, number: usize) -> String {
+    format!("{name} of {number:02},").repeat(70)
+}
+
+/// Key `number` is written at revision `number + 2`.
+fn old_keys() -> Vec<Request> {
+    (0..KEYS).map(|number| put(&format!("key{number:02}"), &value("old", number), 0)).collect()
+}
+
+fn updates() -> Vec<Request> {
+    (0..KEYS).map(|number| update(&format!("key{number:02}"), &value("new", number), number as i64 + 2)).collect()
+}
+
+/// A member whose log does not have the `old` requests any more.
+fn aged(old: &[Request], recent: &[Request]) -> Member {
+    Member::new(&[old, recent].concat(), &[&vec![Request::default(); old.len()], recent].concat())
+}
+
+fn salvage(member: &Member) -> (Report, BTreeMap<String, String>) {
+    let (report, snapshot) = member.salvage_with(None).unwrap();
+    let state = State::of(&BoltReader::open(snapshot).unwrap().source().unwrap(), report.revision);
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    (report, state.keys.values().map(|stored| (text(&stored.key), text(&stored.value))).collect())
+}
+
+fn doubts(report: &Report) -> Vec<(&str, Reason)> {
+    report.doubtful.iter().map(|doubt| (str::from_utf8(&doubt.key).unwrap(), doubt.reason)).collect()
+}
+
+fn rows(database: &[u8], bucket: &[u8]) -> BTreeMap<Bytes, Bytes> {
+    let reader = BoltReader::open(Bytes::copy_from_slice(database)).unwrap();
+    let mut rows = BTreeMap::new();
+    let read = reader.source().unwrap().for_each(bucket, &mut |key, value| {
+        rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        Ok(())
+    });
+    read.unwrap();
+    rows
+}
+
+fn page(database: &[u8], number: usize) -> RawPage {
+    RawPage::parse(Bytes::copy_from_slice(&database[number * PAGE_SIZE..][..PAGE_SIZE])).unwrap()
+}
+
+/// The last branch page of the file.
+fn top_page(database: &[u8]) -> usize {
+    let is_branch =
+        |number: &usize| page(database, *number).id == *number as u64 && page(database, *number).is_branch();
+    (2..database.len() / PAGE_SIZE).rfind(is_branch).unwrap()
+}
+
+/// Gives a branch page the content of one of its children, counted from the end.
+fn replace_by_child(database: &mut [u8], top: usize, from_end: usize) {
+    let branch = page(database, top);
+    let leaf = branch.branch(usize::from(branch.count) - from_end).unwrap().child as usize;
+    database.copy_within(leaf * PAGE_SIZE + 8..(leaf + 1) * PAGE_SIZE, top * PAGE_SIZE + 8);
+}
+
+fn lose_write_of_top_page(database: &mut [u8]) {
+    replace_by_child(database, top_page(database), 2);
+}
+
+/// The last leaves have only records above the compact revision.
+fn compacted_and_busy() -> Vec<Request> {
+    let beats = (0..20).map(|number| put("heartbeat", &value("beat", number), 0));
+    [compact(KEYS as i64 + 1)].into_iter().chain(beats).collect()
+}
+
+#[test]
+fn the_older_tree_makes_up_for_an_old_top_page() {
+    let recent = compacted_and_busy();
+    let member = aged(&old_keys(), &recent);
+    let newest = fs::read(member.database()).unwrap();
+    let mut database = database_of(&[&old_keys(), &recent[..recent.len() - 1]].concat());
+    commit(&mut database, |edit| {
+        let (revision, record) = rows(&newest, b"key").pop_last().unwrap();
+        edit.append(b"key", revision, record).unwrap();
+        edit.replace(b"meta", &rows(&newest, b"meta")).unwrap();
+    });
+    fs::write(member.database(), database).unwrap();
+    let (report, whole) = salvage(&member);
+    assert!(report.verdict() == Verdict::Consistent && report.checks.has_second_tree, "{report:?}");
+
+    edit(&member.database(), |bytes| lose_write_of_top_page(bytes));
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Consistent && !report.checks.has_second_tree, "{report:?}");
+    assert!(keys == whole && keys.len() == KEYS + 1);
+}
+
+#[test]
+fn a_sole_tree_with_an_old_top_page_keeps_its_keys_and_is_not_exact() {
+    let member = aged(&old_keys(), &compacted_and_busy());
+    edit(&member.database(), |bytes| lose_write_of_top_page(bytes));
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS + 1, "{report:?}");
+}
+
+#[test]
+fn a_top_page_that_has_a_sibling_is_only_a_part_of_the_tree() {
+    let member = aged(&old_keys(), &[compact(KEYS as i64 + 1)]);
+    edit(&member.database(), |bytes| {
+        // The old top page stays in a free page.
+        let (top, free) = (top_page(bytes), bytes.len() / PAGE_SIZE);
+        bytes.extend_from_within(top * PAGE_SIZE..(top + 1) * PAGE_SIZE);
+        bytes[free * PAGE_SIZE..][..8].copy_from_slice(&(free as u64).to_le_bytes());
+        replace_by_child(bytes, top, 1);
+    });
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
+}
+
+#[test]
+fn trees_that_disagree_without_a_symptom_are_not_exact() {
+    let member = aged(&old_keys(), &compacted_and_busy());
+    edit(&member.database(), |bytes| {
+        let mut records = rows(bytes, b"key");
+        records.pop_first();
+        commit(bytes, |edit| edit.replace(b"key", &records).unwrap());
+    });
+    let (report, keys) = salvage(&member);
+    assert_eq!(doubts(&report), [("key00", Reason::Contradicted)]);
+    assert!(report.losses == [Loss::Disagreement(1)] && keys.contains_key("key00"), "{report:?}");
+}
+
+#[test]
+fn conditional_writes_of_the_log_fill_a_lost_leaf_and_a_lost_database() {
+    let loser = update("key20", "compared with the same revision too late", 22);
+    let end = [loser, put("heartbeat", "1", 0), compact(2 * KEYS as i64 + 2), put("heartbeat", "2", 0)];
+    let member = aged(&old_keys(), &[&updates()[..], &end].concat());
+    let (_, whole) = salvage(&member);
+    edit(&member.database(), |bytes| {
+        let page = find(bytes, "new of 20").unwrap() / PAGE_SIZE * PAGE_SIZE;
+        bytes[page..page + PAGE_SIZE].fill(0);
+    });
+    let (report, keys) = salvage(&member);
+    assert!(keys == whole && doubts(&report).contains(&("key20", Reason::Replayed)), "{report:?}");
+    edit(&member.database(), Vec::clear);
+    let (report, keys) = salvage(&member);
+    assert!(keys == whole && !report.is_exact(), "{report:?}");
+}
+
+#[test]
+fn a_changed_byte_in_a_value_that_the_log_covers_is_corrected() {
+    let member = aged(&old_keys(), &updates());
+    assert_eq!(member.salvage().checks.logged_values, KEYS as u64);
+    edit(&member.database(), |bytes| {
+        let offset = find(bytes, "new of 20").unwrap();
+        bytes[offset] ^= 1;
+    });
+    let (report, keys) = salvage(&member);
+    assert_eq!(doubts(&report), [("key20", Reason::Contradicted)]);
+    assert_eq!(keys["key20"], value("new", 20));
+}
+
+#[test]
+fn a_key_that_the_log_has_deleted_does_not_stay() {
+    let mut range = delete("key1");
+    range.delete_range.as_mut().unwrap().range_end = "key11".into();
+    for deletion in [delete("key10"), range] {
+        let requests = |second| [old_keys(), vec![second, put("last", "1", 0), compact(KEYS as i64 + 3)]].concat();
+        let logged = [&vec![Request::default(); KEYS], &requests(deletion)[KEYS..]].concat();
+        let (report, keys) = salvage(&Member::new(&requests(put("other", "1", 0)), &logged));
+        assert_eq!(doubts(&report), [("key10", Reason::Contradicted)]);
+        assert!(!keys.contains_key("key10"));
+    }
+}
+
+#[test]
+fn a_failed_write_of_the_same_value_does_not_confirm_an_old_version() {
+    let changed = put("setting", &value("changed", 0), 0);
+    let recent =
+        [&[put("first", "1", 0), create("setting")], &old_keys()[..20], &[changed], &old_keys()[20..]].concat();
+    let recent = [recent, vec![create("setting")]].concat();
+    let member = Member::new(&recent, &recent);
+    edit(&member.database(), |bytes| {
+        let page = find(bytes, "changed of 00").unwrap() / PAGE_SIZE * PAGE_SIZE;
+        bytes[page..page + PAGE_SIZE].fill(0);
+    });
+    let (report, keys) = salvage(&member);
+    let is_marked = doubts(&report).iter().any(|(key, _)| *key == "setting");
+    assert!(is_marked || keys["setting"] == value("changed", 0), "{report:?}");
+}
+
+#[test]
+fn a_snap_file_beyond_the_log_and_an_empty_log_are_losses() {
+    let member = aged(&old_keys(), &updates());
+    fs::write(member.path("snap/0000000000000002-0000000000000050.snap"), "").unwrap();
+    assert!(member.salvage().is_exact());
+    fs::write(member.path("snap/0000000000000002-0000000000000064.snap"), "").unwrap();
+    let report = member.salvage();
+    assert_eq!((&report.losses[..], report.index, report.latest_index), (&[Loss::Entries(81..=100)][..], 80, 100));
+
+    let member = aged(&old_keys(), &updates());
+    edit(&member.segment(), Vec::clear);
+    assert_eq!(member.salvage().losses, [Loss::Log]);
+}
+
+#[test]
+fn a_malformed_object_gets_its_earlier_version_and_is_never_removed() {
+    let (whole, broken) = (r#"{"apiVersion":"v1"}"#, r#"{"apiVersion":"v1"#);
+    let requests = [
+        put("/registry/pods/shop/earlier", whole, 0),
+        put("/registry/pods/shop/earlier", broken, 0),
+        put("/registry/pods/shop/only", broken, 0),
+        put("/registry/secrets/shop/encrypted", "k8s:enc:aescbc:v1:key1:noise", 0),
+        put("/application/own", broken, 0),
+    ];
+    let (report, keys) = salvage(&aged(&requests, &[put("/registry/pods/shop/logged", broken, 0)]));
+    let expected = [("/registry/pods/shop/earlier", Reason::Reverted), ("/registry/pods/shop/only", Reason::Malformed)];
+    assert_eq!(doubts(&report), expected);
+    assert!(keys["/registry/pods/shop/earlier"] == whole && keys.len() == 5);
+}
+
+#[test]
+fn the_copy_of_a_defragmentation_replaces_an_empty_database() {
+    let member = aged(&old_keys(), &updates());
+    fs::copy(member.database(), member.path("snap/db.tmp.123")).unwrap();
+    edit(&member.database(), Vec::clear);
+    let report = member.salvage();
+    assert!(report.is_exact() && report.keys == KEYS as u64, "{report:?}");
+}
+
+#[test]
+fn an_unreadable_part_of_a_value_costs_only_that_key() {
+    let large = put("large", &"large".repeat(300_000), 0);
+    let member = aged(&[old_keys(), vec![large]].concat(), &[]);
+    // Once the file is open, its end cannot be read any more.
+    let progress = |_: Step, _, _| {
+        fs::File::options().write(true).open(member.database()).unwrap().set_len(1 << 20).unwrap();
+        Ok(())
+    };
+    let options = Options { temp_dir: member.dir.path(), root_password: None, progress: &progress };
+    let source = Source::directory(member.dir.path(), None).unwrap();
+    let report = dolmen_salvage::salvage(&source, &options, &mut Vec::new()).unwrap();
+    assert!(report.keys == KEYS as u64 && doubts(&report).contains(&("large", Reason::Damaged)), "{report:?}");
+}
