@@ -15,12 +15,6 @@ pub struct HistoryJob {
 }
 
 impl HistoryJob {
-    pub(crate) fn new(scan: Scan, history: History) -> Self {
-        // A compaction during the scan must not take away the previous values of its events.
-        let pinned = history.pinned.or_else(|| Some(Arc::new(history.reader.read())));
-        Self { scan, history: History { reader: history.reader, pinned, may_wait: true } }
-    }
-
     /// Reads the revisions; pass the result to the node as [`crate::Input::Scanned`].
     pub fn run(self) -> Scanned {
         self.scan.run(&self.history)
@@ -28,18 +22,37 @@ impl HistoryJob {
 }
 
 /// Reads history for watchers that are behind, and previous values for those that want them.
-#[derive(Clone)]
 pub(crate) struct History {
     reader: dolmen_mvcc::Reader,
     /// The state to read in place of the current one. It may have revisions that are compacted by now.
     pinned: Option<Arc<ReadTxn>>,
+    /// The revision that the running job has pinned.
+    pinned_by_job: Option<i64>,
     /// Whether reads may wait for the disk. On the node's thread they may not.
     may_wait: bool,
 }
 
 impl History {
     pub(crate) fn new(reader: dolmen_mvcc::Reader) -> Self {
-        Self { reader, pinned: None, may_wait: false }
+        Self { reader, pinned: None, pinned_by_job: None, may_wait: false }
+    }
+
+    /// Makes a job for another thread. Call [`History::end_job`] when its result has arrived.
+    pub(crate) fn begin_job(&mut self, scan: Scan) -> HistoryJob {
+        // A compaction during the scan must not take away the previous values of its events.
+        let pinned = self.pinned.clone().unwrap_or_else(|| Arc::new(self.reader.read()));
+        self.pinned_by_job = Some(pinned.compact_revision().unwrap_or(0));
+        HistoryJob { scan, history: Self { pinned: Some(pinned), may_wait: true, ..Self::new(self.reader.clone()) } }
+    }
+
+    pub(crate) fn end_job(&mut self) {
+        self.pinned_by_job = None;
+    }
+
+    /// Whether watchers keep the store from pruning up to its compact revision.
+    pub(crate) fn delays_pruning(&self) -> bool {
+        let is_compacted = |pinned| Some(pinned) < self.reader.compact_revision();
+        self.pinned.is_some() || self.pinned_by_job.is_some_and(is_compacted)
     }
 
     /// Keeps the events from revision `first` on readable although they are compacted, and releases earlier ones. Call it

@@ -635,6 +635,7 @@ impl Node {
             self.reads.held_until(now),
             self.notices.wake_at(),
             self.upkeep.wake_at(),
+            self.hub.wake_at().filter(|_| self.shutdown.damage().is_none()),
         ];
         self.cx.effects.wake_at = wakes.into_iter().flatten().min();
         self.cx.effects.deferrable = self.deferrable();

@@ -35,6 +35,9 @@ const FRAGMENT_SLACK: usize = 512 * 1024;
 /// Nanoseconds until a damaged record is tried again: fetching it from another member takes about a second.
 const REPAIR_RETRY_NANOS: u64 = 1_000_000_000;
 
+/// The shortest time after a tick for which the hub asks for another, so that one tick serves many streams.
+const MIN_TICK_NANOS: u64 = 100_000_000;
+
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -144,7 +147,7 @@ pub(crate) struct Watcher {
     /// All wanted events below this main revision have been sent, and none may be sent again. For a synced watcher it
     /// may lag behind the notified revision, because only matching watchers are updated.
     pub next: i64,
-    /// The revision at which the hub made it fall behind, as counted in [`Retention`], until it is synced again.
+    /// The revision at which it ceased to be up to date, as counted in [`Retention`], until it is synced again.
     delayed_at: Option<i64>,
     pub state: State,
     pub no_put: bool,
@@ -477,6 +480,16 @@ impl Hub {
         self.retention.first_needed(self.notified + 1)
     }
 
+    /// Lets compactions cancel the watchers that are behind now, before their time is up.
+    pub fn end_retention(&mut self) {
+        self.retention.clear();
+    }
+
+    /// When [`Hub::tick`] is needed for periodic progress, if the caller's regular ticks come later.
+    pub fn wake_at(&self) -> Option<Mono> {
+        self.progress.first().map(|(due, _)| Mono(due.0.max(self.now.0 + MIN_TICK_NANOS)))
+    }
+
     /// The outboxes that became non-empty or were closed since the last call, in that order, as runtime and slot.
     pub fn take_wakeups(&mut self) -> Vec<(u16, u64)> {
         std::mem::take(&mut self.wakeups)
@@ -692,6 +705,7 @@ impl Hub {
         if next <= self.revision {
             self.make_unsynced(slot);
         } else if next <= self.live.in_parts() {
+            self.begin_delay(slot, next);
             self.hold(slot);
         } else {
             self.make_synced(slot);
@@ -720,10 +734,18 @@ impl Hub {
     pub(crate) fn fall_behind(&mut self, slot: u32, main: i64) {
         let watcher = self.watcher_mut(slot);
         watcher.next = watcher.next.max(main);
-        watcher.delayed_at = Some(main);
-        self.retention.add(main, self.now);
+        self.begin_delay(slot, main);
         self.leave_index(slot);
         self.place(slot);
+    }
+
+    /// Records that a watcher which was up to date has to read `main` from the store, unless it is delayed already.
+    pub(crate) fn begin_delay(&mut self, slot: u32, main: i64) {
+        let watcher = self.watcher_mut(slot);
+        if watcher.delayed_at.is_none() {
+            watcher.delayed_at = Some(main);
+            self.retention.add(main, self.now);
+        }
     }
 
     /// Records that a watcher no longer needs the store to retain anything.

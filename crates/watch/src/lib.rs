@@ -38,7 +38,7 @@
 //!   as in etcd, which may be above them.
 //! * The encoded form of an event is created once and shared ([`Frame::tail`]); each watcher adds a small head.
 //! * A watcher whose next revision has been compacted is cancelled with the compact revision, and keeps its id until
-//!   the client cancels it or the stream ends. For a watcher that only the hub has delayed, the store retains the
+//!   the client cancels it or the stream ends. For a watcher that has only just fallen behind, the store retains the
 //!   revisions (`crates/watch/src/retention.rs`).
 //!
 //! Not included: permissions (the caller rejects requests with [`Hub::refuse`]), gRPC, threads and clocks.

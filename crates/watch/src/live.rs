@@ -313,6 +313,7 @@ impl Hub {
             for slot in &slots {
                 self.watcher_mut(*slot).next = main + i64::from(taken);
                 if !taken {
+                    self.begin_delay(*slot, main);
                     self.leave_index(*slot);
                     self.make_victim(*slot);
                 }

@@ -1,8 +1,8 @@
 //! Which revisions the store should retain through a compaction.
 //!
-//! A watcher that is up to date must get a revision even if the next request compacts it. The hub does not keep the events
-//! of a large revision, but makes its watchers read them from the store. So the store retains them until those watchers
-//! are synced again, which costs disk space and no memory for events.
+//! A watcher that is up to date must get a revision even if the next request compacts it. etcd keeps such events in memory.
+//! The hub makes the watcher read them from the store, if the revision is large or the outbox is full. So the store retains
+//! them until that watcher is synced again, which costs disk space and no memory for events.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +40,10 @@ impl Retention {
         while self.delayed.first_key_value().is_some_and(|(_, (_, since))| now.since(*since) >= MAX_RETENTION_NANOS) {
             self.delayed.pop_first();
         }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.delayed.clear();
     }
 
     pub(crate) fn on_restore(&mut self, revision: i64) {

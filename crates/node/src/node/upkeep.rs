@@ -6,7 +6,6 @@ use dolmen_types::error_chain;
 use dolmen_watch::Scanned;
 
 use super::Node;
-use crate::history::HistoryJob;
 
 /// Number of keys and revisions that are pruned at a time, which takes a fraction of a millisecond, and the time
 /// between two such steps. Pruning is not urgent, but a thread that never pauses delays everything, including other
@@ -16,6 +15,8 @@ const PRUNE_INTERVAL: u64 = 500_000;
 /// Limit for the hashes waiting for their thread; each one pins a view of the store. If compactions come faster, some get no
 /// hash, and requests for these report that there is none.
 const MAX_HASHING: usize = 8;
+/// How long a physical compaction waits for watchers that have fallen behind. etcdctl gives the whole call five seconds.
+const MAX_PHYSICAL_DELAY_NANOS: u64 = 2_000_000_000;
 
 /// How long a time of day must have been stable before history is forgotten according to it: a hundredth of the retention
 /// time, within these bounds.
@@ -30,6 +31,8 @@ const MAX_STORE_DELAY_NANOS: u64 = 100_000_000;
 pub(super) struct Upkeep {
     /// Physical compactions whose hash is stored, and whose callers still wait for pruning.
     hashed: Vec<u64>,
+    /// Until when those callers wait for watchers that have fallen behind.
+    retain_until: Option<Mono>,
     /// Number of hashes that are being computed.
     hashing: usize,
     reclaim: bool,
@@ -89,7 +92,7 @@ impl Upkeep {
 
     /// When the next step is due.
     pub(super) fn wake_at(&self) -> Option<Mono> {
-        self.prune_at.into_iter().chain(self.slice_at).min()
+        [self.prune_at, self.slice_at, self.retain_until].into_iter().flatten().min()
     }
 
     /// Requests a pass of space reclaim.
@@ -101,15 +104,20 @@ impl Upkeep {
 impl Node {
     pub(super) fn background(&mut self) {
         if self.shutdown.damage().is_some() {
+            self.upkeep.retain_until = None;
             self.finish_stop();
             return;
+        }
+        if self.upkeep.retain_until.take_if(|until| *until <= self.cx.now).is_some() {
+            self.hub.end_retention();
         }
         self.history.retain(self.machine.store(), self.hub.first_needed());
         if self.upkeep.prune_at.is_none_or(|at| at <= self.cx.now) {
             let more = self.machine.store_mut().compact_step(PRUNE_BATCH);
             self.upkeep.prune_at = more.then_some(Mono(self.cx.now.0 + PRUNE_INTERVAL));
         }
-        if self.upkeep.prune_at.is_none() {
+        if self.upkeep.prune_at.is_none() && !self.upkeep.hashed.is_empty() && !self.history.delays_pruning() {
+            self.upkeep.retain_until = None;
             for id in std::mem::take(&mut self.upkeep.hashed) {
                 self.answer(id, Ok(self.machine.compacted()));
             }
@@ -157,14 +165,18 @@ impl Node {
     /// Does a bounded part of the watchers' work, and requests the next range of past revisions for those that are far
     /// behind.
     fn serve_watchers(&mut self) {
+        if self.hub.wake_at().is_some_and(|at| at <= self.cx.now) {
+            self.hub.tick(self.cx.now);
+        }
         match self.hub.work(&self.history) {
             Ok(more) => self.cx.effects.busy |= more,
             Err(error) => return self.damaged(error_chain(&error)),
         }
-        self.cx.effects.history = self.hub.next_scan().map(|scan| HistoryJob::new(scan, self.history.clone()));
+        self.cx.effects.history = self.hub.next_scan().map(|scan| self.history.begin_job(scan));
     }
 
     pub(super) fn scanned(&mut self, scanned: Scanned) {
+        self.history.end_job();
         if let Err(error) = self.hub.scanned(scanned) {
             self.damaged(error_chain(&error));
         }
@@ -174,6 +186,7 @@ impl Node {
     pub(super) fn hashed(&mut self, id: u64) {
         if self.proposals.is_waiting(id) {
             self.upkeep.hashed.push(id);
+            self.upkeep.retain_until.get_or_insert(Mono(self.cx.now.0 + MAX_PHYSICAL_DELAY_NANOS));
         }
     }
 }

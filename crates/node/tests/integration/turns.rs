@@ -198,6 +198,11 @@ impl Group {
                 idle = false;
                 member.node.step(Mono(self.now), Input::Scanned(job.run()));
             }
+            for (id, job) in effects.hashes {
+                idle = false;
+                let _hash = job.run();
+                member.node.step(Mono(self.now), Input::Hashed(id));
+            }
             if let Some(job) = effects.record {
                 idle = false;
                 member.node.step(Mono(self.now), Input::RecordRead(job.run()));

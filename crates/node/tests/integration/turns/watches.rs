@@ -7,6 +7,7 @@ use super::*;
 
 /// More events than the hub distributes directly.
 const KEYS: usize = 2000;
+const SECOND: u64 = 1_000_000_000;
 
 fn jobs() -> CreateRequest {
     CreateRequest { prev_kv: true, ..CreateRequest::new(KeyRange::Range("job/".into(), "job0".into())) }
@@ -26,8 +27,8 @@ fn fill(group: &mut Group, leader: u64) {
     }
 }
 
-/// Deletes all keys, writes another and compacts there, without a turn in between. Returns the compact revision.
-fn clean_up(group: &mut Group, leader: u64) -> i64 {
+/// Submits requests that delete all keys, write another and compact there, in one turn. Returns the compact revision.
+fn clean_up(group: &mut Group, leader: u64, physical: bool) -> i64 {
     let revision = group.handle(leader).revision() + 2;
     let delete = DeleteRangeRequest { key: "job/".into(), range_end: "job0".into(), prev_kv: false };
     let put = PutRequest { key: "job/marker".into(), ..PutRequest::default() };
@@ -35,12 +36,11 @@ fn clean_up(group: &mut Group, leader: u64) -> i64 {
     for request in [
         InternalRaftRequest { delete_range: Some(delete), ..none() },
         InternalRaftRequest { put: Some(put), ..none() },
-        InternalRaftRequest { compaction: Some(CompactionRequest { revision, physical: false }), ..none() },
+        InternalRaftRequest { compaction: Some(CompactionRequest { revision, physical }), ..none() },
     ] {
         let proposal = group.proposal(leader, request);
         group.enqueue(leader, proposal);
     }
-    group.settle();
     revision
 }
 
@@ -55,7 +55,7 @@ fn a_compaction_spares_a_watcher_that_waits_for_a_large_revision() {
         fill(&mut group, leader);
         group.pause();
         let outboxes = [leader, follower].map(|at| (at, group.watch(at, jobs())));
-        let compact = clean_up(&mut group, leader);
+        let compact = clean_up(&mut group, leader, false);
         group.wait(5);
         for (at, outbox) in outboxes {
             let responses = drain(&outbox);
@@ -69,27 +69,81 @@ fn a_compaction_spares_a_watcher_that_waits_for_a_large_revision() {
 }
 
 #[test]
-fn a_watcher_that_is_not_read_delays_pruning_for_ten_seconds() {
-    let (mut group, leader, _) = settled(&|_| {});
+fn a_compaction_spares_a_watcher_that_was_created_during_a_large_revision() {
+    let (mut group, leader, _) = settled(&|config| config.apply_bytes_per_turn = 1 << 10);
     fill(&mut group, leader);
-    let (stream, outbox) = (StreamId(0), Arc::new(Outbox::new(0, 0, Limits { responses: 1, ..Limits::default() })));
-    group.submit(leader, Request::WatchOpen { stream, outbox: outbox.clone() });
+    clean_up(&mut group, leader, false);
+    while !group.members[&leader].node.machine().is_busy() {
+        assert!(group.turn());
+    }
+    let (stream, outbox) = (StreamId(0), Arc::new(Outbox::new(0, 0, Limits::default())));
+    group.enqueue(leader, Request::WatchOpen { stream, outbox: outbox.clone() });
     group.submit(leader, Request::WatchCreate { stream, create: jobs() });
-    group.put(leader, "job/first", "fills the outbox");
-    let compact = clean_up(&mut group, leader);
-    let start = group.now;
+    let responses = drain(&outbox);
+    assert!(responses.iter().all(|response| !response.canceled));
+    assert_eq!(responses.iter().map(|response| response.events.len()).sum::<usize>(), KEYS + 1);
+}
 
-    // Only that watcher is spared.
+/// A watcher whose outbox is full with one response, and that falls behind at a small revision.
+fn paused_watcher(group: &mut Group, at: u64) -> (StreamId, Arc<Outbox>) {
+    let (stream, outbox) = (StreamId(0), Arc::new(Outbox::new(0, 0, Limits { responses: 1, ..Limits::default() })));
+    group.submit(at, Request::WatchOpen { stream, outbox: outbox.clone() });
+    group.submit(at, Request::WatchCreate { stream, create: jobs() });
+    group.put(at, "job/first", "fills the outbox");
+    group.put(at, "job/second", "is refused");
+    (stream, outbox)
+}
+
+#[test]
+fn a_compaction_spares_a_watcher_whose_reader_pauses() {
+    let (mut group, leader, _) = settled(&|_| {});
+    let (stream, outbox) = paused_watcher(&mut group, leader);
+    let compact = clean_up(&mut group, leader, false);
+    group.wait(50);
+    // A new watcher gains nothing from that.
     let late = group.watch(leader, CreateRequest { start_revision: compact - 1, ..jobs() });
     assert_eq!(drain(&late).last().unwrap().compact_revision, compact);
-    while pruned(&group, leader) < compact {
-        assert!(group.now - start < 11_000_000_000);
-        group.tick(&[1, 2, 3]);
-    }
-    assert!(group.now - start > 9_000_000_000);
+
     drain(&outbox);
     group.submit(leader, Request::WatchRoom { stream });
-    assert_eq!(drain(&outbox).last().unwrap().compact_revision, compact);
+    let [response] = &drain(&outbox)[..] else { panic!("one response") };
+    assert_eq!((response.events.len(), response.header.unwrap().revision), (4, compact));
+}
+
+#[test]
+fn a_watcher_that_is_not_read_delays_pruning_for_a_limited_time() {
+    for (physical, seconds) in [(false, 10), (true, 2)] {
+        let (mut group, leader, _) = settled(&|_| {});
+        fill(&mut group, leader);
+        let (stream, outbox) = paused_watcher(&mut group, leader);
+        let compact = clean_up(&mut group, leader, physical);
+        let (slot, start) = (group.next_slot, group.now);
+        group.settle();
+        while pruned(&group, leader) < compact {
+            assert_eq!(group.replies.contains_key(&slot), !physical, "a physical compaction waits for pruning");
+            assert!(group.now - start < (seconds + 1) * SECOND);
+            group.tick(&[1, 2, 3]);
+        }
+        assert!(group.now - start > (seconds - 1) * SECOND);
+        assert!(matches!(group.replies[&slot], Reply::Applied(Ok(_))));
+        drain(&outbox);
+        group.submit(leader, Request::WatchRoom { stream });
+        assert_eq!(drain(&outbox).last().unwrap().compact_revision, compact);
+    }
+}
+
+#[test]
+fn periodic_progress_does_not_wait_for_a_long_heartbeat_interval() {
+    let (mut group, leader, _) = settled(&|config| config.progress_notify_nanos = SECOND / 5);
+    let outbox = group.watch(leader, CreateRequest { progress_notify: true, ..jobs() });
+    drain(&outbox);
+    let end = group.now + SECOND;
+    while let Some(at) = group.members.get_mut(&leader).unwrap().node.advance(Mono(group.now)).wake_at
+        && at.0 <= end
+    {
+        group.now = at.0.max(group.now + 1);
+    }
+    assert!((4..=5).contains(&drain(&outbox).len()), "five notifications in a second without a tick, less the jitter");
 }
 
 #[test]
