@@ -341,6 +341,15 @@ impl Core {
         }
     }
 
+    /// See [`crate::Client::dial`].
+    pub async fn dial(&self) -> Result<(), Error> {
+        tokio::select! {
+            biased;
+            picked = self.pick(self.deadline()) => picked.map(drop).map_err(|failure| failure.error),
+            () = self.pool.all_failed() => Err(Error::deadline().with_connection(self.pool.last_error())),
+        }
+    }
+
     /// Makes a call with one request and a stream of responses. Until the first response arrives, it is retried like a
     /// read.
     pub async fn server_stream<Q, R>(&self, path: &'static str, request: &Q) -> Result<Streaming<R>, Error>

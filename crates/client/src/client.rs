@@ -233,6 +233,19 @@ impl Client {
         self.core.endpoints()
     }
 
+    /// The configuration that the client was made from, also after [`Client::at`].
+    pub fn config(&self) -> &Config {
+        self.core.identity().0
+    }
+
+    /// Connects now, unless there is a connection. Unlike a call, it gives up once each endpoint has failed.
+    ///
+    /// # Errors
+    /// Those of a call that gets no connection.
+    pub async fn dial(&self) -> Result<(), Error> {
+        self.core.dial().await
+    }
+
     /// Whether calls carry a token. A login yields none while the cluster's authentication is off.
     pub fn has_token(&self) -> bool {
         self.core.identity().1.is_some()

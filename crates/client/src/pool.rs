@@ -152,6 +152,18 @@ impl Pool {
         }
     }
 
+    /// Waits until the last dial of each endpoint has failed.
+    pub async fn all_failed(&self) {
+        loop {
+            let mut changed = std::pin::pin!(self.changed.notified());
+            changed.as_mut().enable();
+            if self.lock().slots.iter().all(|slot| matches!(slot, Slot::Failed { .. })) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// A connection, or when to try again; dials the endpoints that are due.
     fn try_pick(self: &Arc<Self>, now: Instant) -> Result<Connection, Instant> {
         let mut state = self.lock();
