@@ -7,6 +7,8 @@ use dolmen_cli::moment::shown;
 use dolmen_client::{Client, Code, Error, Streaming, history, prefix_end};
 use dolmen_proto::mvccpb::KeyValue;
 
+use crate::cluster::view::SeveralClusters;
+
 /// Why the history cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
@@ -17,7 +19,7 @@ pub enum HistoryError {
     #[error("no endpoint was given")]
     NoEndpoint,
     #[error(transparent)]
-    Task(tokio::task::JoinError),
+    SeveralClusters(#[from] SeveralClusters),
 }
 
 /// Values were dropped from the history to save space.

@@ -3,8 +3,8 @@
 //!
 //! * Keys: [`browse`] reads and edits them in bounded pieces, [`history`] reads their past, [`authors`] says who changed
 //!   them, and [`readable`] formats and compares values.
-//! * Members: [`cluster`] chooses a leader, drains a member and gives advice for a rescue; [`metrics`] reads their
-//!   metrics; [`shadow`] compares a shadow with etcd.
+//! * Members: [`cluster`] finds them, chooses a leader, drains a member and gives advice for a rescue; [`metrics`]
+//!   reads their metrics; [`shadow`] compares a shadow with etcd.
 //! * Failed calls: [`check`] finds the cause, and [`hints`] words the advice.
 
 #![forbid(unsafe_code)]

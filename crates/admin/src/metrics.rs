@@ -6,6 +6,8 @@ use std::time::Duration;
 use dolmen_client::{Config, Error, get_page};
 use serde::Serialize;
 
+use crate::cluster::view::own_page;
+
 /// Size limit for a response. Metrics take a few hundred kilobytes.
 const MAX_BYTES: usize = 16 << 20;
 /// Time limit for the whole response.
@@ -18,6 +20,8 @@ pub enum FetchError {
     Request(#[from] Error),
     #[error("/metrics answers with HTTP status {0}")]
     Status(u16),
+    #[error("only other members answer at its URL")]
+    OtherMember,
 }
 
 /// Reads `/metrics` at `endpoint`, with the TLS settings of `config` and without its password or token.
@@ -31,6 +35,14 @@ pub async fn fetch(endpoint: &str, config: &Config) -> Result<Metrics, FetchErro
         200 => Ok(Metrics::parse(&String::from_utf8_lossy(&page.body))),
         status => Err(FetchError::Status(status)),
     }
+}
+
+/// As [`fetch`], for the member `id`, which may share `endpoint` with others.
+///
+/// # Errors
+/// Also if only other members answer.
+pub async fn fetch_own(id: u64, endpoint: &str, config: &Config) -> Result<Metrics, FetchError> {
+    own_page(id, || fetch(endpoint, config), Metrics::server_id).await?.ok_or(FetchError::OtherMember)
 }
 
 /// All series of one member at one moment, by name.
@@ -73,6 +85,11 @@ impl Metrics {
     /// The sum of the series that have these labels; `None` if there is none.
     pub fn sum(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
         self.series(name).filter(|series| series.has(labels)).map(|series| series.value).reduce(|sum, more| sum + more)
+    }
+
+    /// The id of the member that has served them.
+    pub fn server_id(&self) -> Option<u64> {
+        u64::from_str_radix(self.series("etcd_server_id").next()?.label("server_id"), 16).ok()
     }
 
     /// The prefixes and keys that have filled the member's quota and may not grow, with their bytes.

@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use dolmen_admin::browse::access::Readable;
-use dolmen_admin::browse::members::{Finder, Members};
+use dolmen_admin::browse::members::Members;
+use dolmen_admin::cluster::view::Finder;
 use dolmen_admin::metrics::Metrics;
 use dolmen_client::{Client, Config};
 use tokio::sync::Mutex;
@@ -36,7 +37,7 @@ pub struct Session {
 
 impl Session {
     pub fn new(client: Client, config: Config) -> Rc<Self> {
-        let finder = Mutex::new(Finder::new(client, &config));
+        let finder = Mutex::new(Finder::new(client, poll_timeout(&config)).within_tls());
         let (members, readable, metrics, versions) = Default::default();
         Rc::new(Self { config, finder, members, readable, metrics, versions })
     }
@@ -56,7 +57,7 @@ impl Session {
         if let Some(members) = recent() {
             return Ok(members);
         }
-        let members = Rc::new(finder.find().await?);
+        let members = Rc::new(Members::poll(&mut finder, poll_timeout(&self.config)).await?);
         self.members.replace(Some((Instant::now(), members.clone())));
         Ok(members)
     }
@@ -68,14 +69,14 @@ impl Session {
     /// A client of the member that keys are read from.
     pub async fn client(&self) -> Result<Client, Problem> {
         let members = self.members().await?;
-        let best = members.best().ok_or_else(|| Problem::new(Kind::Unavailable, "no member answers"))?;
+        let best = members.view.best().ok_or_else(|| Problem::new(Kind::Unavailable, "no member answers"))?;
         Ok(best.client.with_timeout(Some(TIMEOUT)))
     }
 
     /// As [`Session::client`], but fails at once if the cluster has no leader. For calls that need a quorum.
     pub async fn quorum(&self) -> Result<Client, Problem> {
         let client = self.client().await?;
-        self.members().await?.leader().map(|_| client).ok_or_else(no_quorum)
+        self.members().await?.view.leader().map(|_| client).ok_or_else(no_quorum)
     }
 
     /// A client of the member with the longest history.
@@ -83,7 +84,7 @@ impl Session {
         let members = self.members().await?;
         match members.longest_history() {
             Some((member, _)) => Ok(member.client.with_timeout(Some(LONG_TIMEOUT))),
-            None if members.reached().next().is_some() && members.reached().all(|member| !member.is_dolmen) => {
+            None if members.view.best().is_some() && members.view.verified().all(|member| !member.is_dolmen) => {
                 Err(Problem::new(Kind::Unsupported, "etcd keeps no history"))
             }
             None => Err(no_quorum()),
@@ -109,6 +110,11 @@ impl Session {
         }
         self.readable.borrow().1.clone()
     }
+}
+
+/// Time limit for each call that asks a member who it is. A page waits for the slowest member.
+fn poll_timeout(config: &Config) -> Duration {
+    if config.dial_timeout.is_zero() { TIMEOUT } else { config.dial_timeout }
 }
 
 fn no_quorum() -> Problem {

@@ -5,12 +5,15 @@
 //! both a variable and its flag is an error), discovery, certificates, the user and the password prompt, the output
 //! format, the TLS files, and the client itself, which logs in.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dolmen_admin::cluster::view::{Finder, View};
 use dolmen_admin::hints;
 use dolmen_cli::{Call, Failure, complain, golang, note, redact};
 use dolmen_client::{Client, Config, Error, Tls, discovery};
+use tokio::sync::Mutex;
 
 use crate::output::Printer;
 use crate::process::ask_password;
@@ -41,6 +44,21 @@ pub struct Link {
     pub limit: Option<Duration>,
     /// The global flags, for commands that need further clients.
     pub options: Options,
+    /// Shared by all steps of the command, so that each URL is tried once.
+    pub(crate) finder: Mutex<Finder>,
+    /// Whether the user was told which members were not asked for their history.
+    pub(crate) has_noted_history: Cell<bool>,
+}
+
+impl Link {
+    /// The members, as they were when the command first needed them.
+    ///
+    /// # Errors
+    /// No server answers, or the endpoints belong to several clusters.
+    pub async fn view(&self) -> Result<View, Failure> {
+        let view = self.finder.lock().await.find().await.map_err(|absence| hints::failure(&absence.error))?;
+        view.several_clusters.as_ref().map_or(Ok(()), |several| Err(Failure::error(several))).map(|()| view)
+    }
 }
 
 /// The values of the global flags.
@@ -198,7 +216,8 @@ impl Options {
             Limit::None => (client, None),
         };
         let client = client.with_timeout(limit);
-        Ok(Link { client, printer: self.printer, limit, options: self })
+        let finder = Mutex::new(Finder::new(client.clone(), self.command_timeout));
+        Ok(Link { client, printer: self.printer, limit, options: self, finder, has_noted_history: Cell::new(false) })
     }
 
     /// Connects to the endpoints, without a time limit for calls.

@@ -25,25 +25,29 @@ pub fn moment(flag: &str, word: &str, now: &ZonedDateTime) -> Result<history::Mo
     })
 }
 
-/// Asks all members how far back their histories reach: [`sources::history_sources`].
-pub async fn history_sources(link: &Link) -> Result<Vec<sources::HistorySource>, Failure> {
-    sources::history_sources(&link.client, link.options.command_timeout).await.map_err(failure)
-}
-
 /// The member with the longest history: [`sources::history_source`].
 pub async fn history_source(link: &Link) -> Result<(Client, history::CoverageResponse), Failure> {
-    let not_asked = |error: Error| note(format!("Another member may have a longer history: {error}"));
-    sources::history_source(&link.client, link.options.command_timeout, not_asked).await.map_err(failure)
+    find_history(link).await.map_err(failure)
 }
 
 /// Like [`history_source`], but `None` on etcd.
 pub async fn history_if_any(link: &Link) -> Result<Option<Client>, Failure> {
     let endpoint = link.client.with_timeout(Some(link.options.command_timeout));
-    match history_source(link).await {
-        // The error may be that of another etcd member, which is down.
-        Err(_) if matches!(sources::has_history(&endpoint).await, Ok(false)) => Ok(None),
-        source => Ok(Some(source?.0)),
+    match find_history(link).await {
+        // The error may be a refusal of the status, which some releases of etcd show only to root.
+        Err(HistoryError::Request(_)) if matches!(sources::has_history(&endpoint).await, Ok(false)) => Ok(None),
+        source => Ok(Some(source.map_err(failure)?.0)),
     }
+}
+
+async fn find_history(link: &Link) -> Result<(Client, history::CoverageResponse), HistoryError> {
+    let is_first = !link.has_noted_history.replace(true);
+    let not_asked = |name, why| {
+        if is_first {
+            note(format!("({name} may have more history, but was not asked: {why})"));
+        }
+    };
+    sources::history_source(&mut *link.finder.lock().await, link.options.command_timeout, not_asked).await
 }
 
 /// The error for a failed request to the history.
@@ -72,6 +76,6 @@ pub fn failure(error: HistoryError) -> Failure {
             first.before,
             Suggestion::here("dolmen history status")
         )),
-        HistoryError::NoEndpoint | HistoryError::Task(_) => Failure::error(&error),
+        HistoryError::NoEndpoint | HistoryError::SeveralClusters(_) => Failure::error(&error),
     }
 }

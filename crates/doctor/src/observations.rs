@@ -107,6 +107,8 @@ pub struct Cluster {
     pub discovered: Vec<String>,
     /// The other URLs that members advertise, by member id.
     pub advertised: Vec<(u64, Contact)>,
+    /// The members that have a leader at their advertised URLs, but could not prove to be of this cluster.
+    pub unverified: Vec<u64>,
     /// The member list; empty if no member gave one.
     pub listed: Vec<pb::Member>,
     /// The peer ports that doctor has tried itself, because no member reports its errors there.
@@ -241,14 +243,14 @@ impl Contact {
         let identity = self.identity.as_ref()?;
         let header = identity.status.as_ref().ok().and_then(|status| status.header.as_ref());
         let reported = self.conditions.as_ref().ok().map(|report| report.member_id).filter(|id| *id != 0);
-        header.map(|header| header.member_id).or(reported).or_else(|| server_id(identity.metrics.as_ref().ok()?))
+        header.map(|header| header.member_id).or(reported).or_else(|| identity.metrics.as_ref().ok()?.server_id())
     }
 
     /// Whether two processes claim one member id: they differ in their start, or in the client URLs that each publishes.
     pub fn is_duplicate_of(&self, other: &Contact) -> bool {
         let Some(id) = self.member_id().filter(|id| other.member_id() == Some(*id)) else { return false };
         let started = |contact: &Contact| {
-            let metrics = contact.identity.as_ref()?.metrics.as_ref().ok().filter(|it| server_id(it) == Some(id))?;
+            let metrics = contact.identity.as_ref()?.metrics.as_ref().ok().filter(|it| it.server_id() == Some(id))?;
             metrics.sum("process_start_time_seconds", &[])
         };
         let urls = |contact: &Contact| {
@@ -265,11 +267,6 @@ impl Contact {
         let header = identity.status.as_ref().ok().and_then(|status| status.header.as_ref());
         Some(header.or_else(|| identity.list.as_ref().ok()?.header.as_ref())?.cluster_id)
     }
-}
-
-/// The member id in metrics.
-pub fn server_id(metrics: &Metrics) -> Option<u64> {
-    u64::from_str_radix(metrics.series("etcd_server_id").next()?.label("server_id"), 16).ok()
 }
 
 /// `answer`, unless its header names another member than `id`.

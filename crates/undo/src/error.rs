@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use dolmen_admin::cluster::view::SeveralClusters;
 use dolmen_admin::history::{HistoryError, Thinned};
 
 use crate::deletion::Deletion;
@@ -99,7 +100,7 @@ pub enum UndoError {
     #[error("no endpoint was given")]
     NoEndpoint,
     #[error(transparent)]
-    Task(tokio::task::JoinError),
+    SeveralClusters(SeveralClusters),
     #[error("there is no run {0}")]
     NoSuchRun(i64),
     #[error("another run of this plan has just started, or too many other runs are starting at the same time")]
@@ -114,7 +115,7 @@ impl From<HistoryError> for UndoError {
             HistoryError::Request(error) => Self::History(error),
             HistoryError::Thinned(thinned) => Self::Thinned(thinned),
             HistoryError::NoEndpoint => Self::NoEndpoint,
-            HistoryError::Task(error) => Self::Task(error),
+            HistoryError::SeveralClusters(error) => Self::SeveralClusters(error),
         }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_admin::history::sources::HistorySource;
-use dolmen_admin::history::{Filter, beginning};
+use dolmen_admin::cluster::view::Server;
+use dolmen_admin::history::{Filter, beginning, sources};
 use dolmen_client::history::{Change, ChangesRequest, CoverageResponse, Moment, Purge};
 use dolmen_client::{Client, Error, text};
 use dolmen_proto::mvccpb::KeyValue;
@@ -84,14 +84,18 @@ impl Superseded {
     ///
     /// # Errors
     /// The member does not report its history within `timeout`.
-    pub async fn wait(&self, member: HistorySource, keys: &(Bytes, Bytes), timeout: Duration) -> Result<bool, Error> {
-        let mut coverage = member.coverage?;
+    pub async fn wait(
+        &self,
+        (mut server, mut coverage): (Server, CoverageResponse),
+        keys: &(Bytes, Bytes),
+        timeout: Duration,
+    ) -> Result<bool, Error> {
         loop {
             match is_purged(&coverage, keys, self.last) {
                 Some(false) => tokio::time::sleep(POLL_INTERVAL).await,
                 done => return Ok(done.is_some()),
             }
-            coverage = member.client.with_timeout(Some(timeout)).history_coverage().await?;
+            (server, coverage) = sources::coverage(server, timeout).await?;
         }
     }
 }

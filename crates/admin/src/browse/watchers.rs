@@ -5,23 +5,25 @@ use std::time::Duration;
 use dolmen_client::history::{KeyGroup, UsageRequest, UsageResponse};
 use tokio::task::JoinSet;
 
-use super::members::Members;
+use crate::cluster::view::{View, own_answer};
 
 /// Adds the watchers of the other members to one member's response to `request`. Returns the number of members that
 /// could not be counted, because they run etcd or do not respond.
 pub async fn add_other_members(
     usage: &mut UsageResponse,
     request: UsageRequest,
-    members: &Members,
+    view: &View,
     timeout: Option<Duration>,
 ) -> usize {
     let (own, mut asked) = (usage.header.unwrap_or_default().member_id, JoinSet::new());
-    for member in members.reached().filter(|member| member.is_dolmen && member.header().member_id != own) {
-        let client = member.client.with_timeout(timeout);
-        asked.spawn(async move { client.space_usage(request).await });
+    for server in view.verified().filter(|server| server.is_dolmen && server.id() != own) {
+        let (client, id) = (server.client.with_timeout(timeout), server.id());
+        asked.spawn(
+            async move { client.space_usage(request).await.and_then(|it| own_answer(id, it.header).map(|()| it)) },
+        );
     }
     let responses: Vec<_> = asked.join_all().await.into_iter().flatten().collect();
-    let uncounted = members.all.len().saturating_sub(1 + responses.len());
+    let uncounted = view.members.len().saturating_sub(1 + responses.len());
     for KeyGroup { name, watchers, .. } in responses.into_iter().flat_map(|it| it.groups).filter(|it| it.watchers > 0) {
         match usage.groups.iter_mut().find(|group| group.name == name) {
             Some(group) => group.watchers += watchers,

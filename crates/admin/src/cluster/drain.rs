@@ -1,11 +1,12 @@
-//! Prepares a member for being stopped: checks that the others can continue without it, and moves leadership away.
+//! Prepares a member for being stopped: proves that the others can continue without it, and moves leadership away.
 
-use std::time::Instant;
+use std::time::Duration;
 
-use dolmen_client::{Config, Error, pb};
-use dolmen_types::quorum::{self, Voter};
+use dolmen_client::{Client, Error, pb};
+use dolmen_types::quorum;
 
-use super::leader::{LeaderError, Progress, best_successor, find_leader, voter_progress, within};
+use super::leader::{Ready, Unready, best_successor, other_voters, reasons};
+use super::view::{Absence, Finder, Member, Server, SeveralClusters, View};
 
 /// Number of entries that a member may lag behind and still confirm writes without delay.
 const MAX_LAG: u64 = 1000;
@@ -22,49 +23,21 @@ pub struct Drained {
 #[derive(Debug, thiserror::Error)]
 pub enum DrainError {
     #[error(transparent)]
-    Leader(#[from] LeaderError),
-    #[error(transparent)]
     Request(#[from] Error),
+    #[error(transparent)]
+    SeveralClusters(#[from] SeveralClusters),
+    #[error("the members at the endpoints have no leader")]
+    NoLeader,
     /// `members`: those that exist.
     #[error("no member is called {name}")]
     NotFound { name: String, members: Vec<pb::Member> },
     #[error("member {id:x} ({name}) is not safe to stop: {reason}")]
     Unsafe { id: u64, name: String, reason: UnsafeToStop },
-    /// `not_asked`: why the members whose answers are lacking were not asked.
+    /// `unready`: the names of the members that could not be counted, with the reasons.
     #[error("cannot tell whether member {id:x} ({name}) is safe to stop")]
-    Unknown { id: u64, name: String, not_asked: Vec<Error> },
-    #[error("no other voting member answers")]
-    NoSuccessor,
-}
-
-/// Drains the member called `name`, or else the one with `id`.
-///
-/// # Errors
-/// Nothing was changed, unless the request for the transfer itself failed.
-pub async fn drain(config: &Config, name: &str, id: Option<u64>, deadline: Instant) -> Result<Drained, DrainError> {
-    let (leader, leader_id) = find_leader(config, deadline, true).await?;
-    // Linearizable, so a response proves that there is a majority.
-    let members = within(&leader, deadline).member_list(true).await?.members;
-    let Some(member) = find(&members, name, id).cloned() else {
-        return Err(DrainError::NotFound { name: name.to_owned(), members });
-    };
-    let others = voter_progress(config, &members, member.id, deadline.saturating_duration_since(Instant::now())).await;
-    if let Err(reason) = may_stop(&members, &member, &others.progress) {
-        if !others.not_asked.is_empty() {
-            return Err(DrainError::Unknown { id: member.id, name: member.name, not_asked: others.not_asked });
-        }
-        return Err(DrainError::Unsafe { id: member.id, name: member.name, reason });
-    }
-    let mut transfer = None;
-    if member.id == leader_id {
-        let successor = best_successor(&others.progress).ok_or(DrainError::NoSuccessor)?;
-        transfer = Some((successor, within(&leader, deadline).move_leader(successor).await?));
-    }
-    Ok(Drained { member, transfer })
-}
-
-fn find<'m>(members: &'m [pb::Member], name: &str, id: Option<u64>) -> Option<&'m pb::Member> {
-    members.iter().find(|member| member.name == name).or_else(|| members.iter().find(|member| Some(member.id) == id))
+    Unknown { id: u64, name: String, unready: Vec<(String, Unready)> },
+    #[error("the members have just changed; run the command again")]
+    MembersChanged,
 }
 
 /// Why a member must keep running.
@@ -72,84 +45,177 @@ fn find<'m>(members: &'m [pb::Member], name: &str, id: Option<u64>) -> Option<&'
 pub enum UnsafeToStop {
     #[error("it is the only voting member")]
     OnlyVoter,
-    /// `missing`: the voters that do not answer, have a stalled WAL sync, or lag behind.
-    #[error("writes need {majority} voting members, and {ready} would be left{}", describe(.missing))]
-    NoQuorum { majority: usize, ready: usize, missing: Vec<pb::Member> },
+    /// `unready`: the names of the voters that do not count, with the reasons.
+    #[error("writes need {majority} voting members, and {ready} would be left")]
+    NoQuorum { majority: usize, ready: usize, unready: Vec<(String, Unready)> },
+    #[error("writes need {majority} voting members, and no {majority} of the others are connected to each other")]
+    NotConnected { majority: usize },
 }
 
-fn describe(missing: &[pb::Member]) -> String {
-    let names: Vec<String> = missing.iter().map(|voter| format!("{:x} ({})", voter.id, voter.name)).collect();
-    if names.is_empty() {
-        String::new()
-    } else {
-        format!("; {} does not answer, cannot sync its log, or lags behind", names.join(", "))
-    }
-}
-
-/// Checks whether the cluster can continue without `member`. `others`: the other voting members that respond.
+/// Drains the member called `name`, or else the one with `id`. `limit`: for each call.
 ///
 /// # Errors
-/// The reason why not.
-fn may_stop(members: &[pb::Member], member: &pb::Member, others: &[Progress]) -> Result<(), UnsafeToStop> {
-    if member.is_learner {
-        return Ok(());
-    }
-    let voters: Vec<&pb::Member> = members.iter().filter(|member| !member.is_learner).collect();
-    if voters.len() == 1 {
-        return Err(UnsafeToStop::OnlyVoter);
-    }
-    let newest = others.iter().map(|reach| reach.index).max().unwrap_or(0);
-    let evidence = |voter: &&pb::Member| {
-        let progress = others.iter().find(|progress| progress.id == voter.id);
-        Voter { is_reachable: progress.is_some(), is_stalled: progress.is_some_and(|it| it.index + MAX_LAG < newest) }
+/// Nothing was changed, unless the request for the transfer itself failed.
+pub async fn drain(client: &Client, name: &str, id: Option<u64>, limit: Duration) -> Result<Drained, DrainError> {
+    let view = Finder::new(client.clone(), limit).find().await.map_err(|absence| absence.error)?;
+    let leader = confirmed_leader(&view, limit).await?;
+    let Some(member) = find(&view.members, name, id) else {
+        let members = view.members.into_iter().map(|member| member.listed).collect();
+        return Err(DrainError::NotFound { name: name.to_owned(), members });
     };
-    if quorum::can_sync(voters.iter().map(evidence)) {
-        return Ok(());
+    let listed = member.listed.clone();
+    if listed.is_learner {
+        return Ok(Drained { member: listed, transfer: None });
     }
-    let majority = quorum::majority(voters.len());
-    let (ready, missing): (Vec<_>, Vec<_>) =
-        voters.into_iter().filter(|voter| voter.id != member.id).partition(|voter| evidence(voter).can_sync());
-    Err(UnsafeToStop::NoQuorum { majority, ready: ready.len(), missing: missing.into_iter().cloned().collect() })
+    let remaining = remaining_quorum(&listed, other_voters(&view, listed.id, limit).await)?;
+    let Some(successor) = best_successor(remaining).filter(|_| listed.id == leader) else {
+        return Ok(Drained { member: listed, transfer: None });
+    };
+    let server = member.verified().map_err(|absence: Absence| DrainError::Unknown {
+        id: listed.id,
+        name: listed.name.clone(),
+        unready: vec![(member.name(), Unready::Unknown(absence))],
+    })?;
+    let response = server.client.with_timeout(Some(limit)).move_leader(successor).await?;
+    Ok(Drained { member: listed, transfer: Some((successor, response)) })
+}
+
+/// The leader's id, once a quorum has confirmed the members of the view.
+async fn confirmed_leader(view: &View, limit: Duration) -> Result<u64, DrainError> {
+    if let Some(several) = &view.several_clusters {
+        return Err(several.clone().into());
+    }
+    if let Some(error) = &view.list_error {
+        return Err(error.clone().into());
+    }
+    let leader = view.leader().ok_or(DrainError::NoLeader)?;
+    let asked = view.member(leader).and_then(|leader| leader.verified().ok()).or(view.best());
+    let list = asked.ok_or(DrainError::NoLeader)?.client.with_timeout(Some(limit)).member_list(true).await?.members;
+    let is_known = |now: &pb::Member| view.member(now.id).is_some_and(|it| it.listed.is_learner == now.is_learner);
+    if list.len() == view.members.len() && list.iter().all(is_known) {
+        Ok(leader)
+    } else {
+        Err(DrainError::MembersChanged)
+    }
+}
+
+fn find<'m>(members: &'m [Member], name: &str, id: Option<u64>) -> Option<&'m Member> {
+    members.iter().find(|it| it.listed.name == name).or_else(|| members.iter().find(|it| Some(it.listed.id) == id))
+}
+
+/// A quorum that remains without the voter `member`. `others`: all other voters.
+fn remaining_quorum<'v>(
+    member: &pb::Member,
+    mut others: Vec<(&Member, Result<Ready<'v>, Unready>)>,
+) -> Result<Vec<Ready<'v>>, DrainError> {
+    let (id, name, majority) = (member.id, member.name.clone(), quorum::majority(others.len() + 1));
+    let indexes = others.iter().filter_map(|(_, ready)| Some(ready.as_ref().ok()?.status.raft_index));
+    let newest = indexes.max().unwrap_or(0);
+    for (_, ready) in &mut others {
+        if ready.as_ref().is_ok_and(|server| newest - server.status.raft_index > MAX_LAG) {
+            *ready = Err(Unready::Lags);
+        }
+    }
+    let ready: Vec<Ready<'v>> = others.iter().filter_map(|(_, ready)| ready.clone().ok()).collect();
+    let (connected, unready) = (largest_connected(&ready), reasons(&others));
+    let unknown = unready.iter().filter(|(_, why)| matches!(why, Unready::Unknown(_))).count();
+    if connected.len() >= majority {
+        return Ok(connected);
+    }
+    if connected.len() + unknown >= majority {
+        return Err(DrainError::Unknown { id, name, unready });
+    }
+    let reason = match ready.len() + unknown {
+        _ if others.is_empty() => UnsafeToStop::OnlyVoter,
+        ready if ready < majority => UnsafeToStop::NoQuorum { majority, ready, unready },
+        _ => UnsafeToStop::NotConnected { majority },
+    };
+    Err(DrainError::Unsafe { id, name, reason })
+}
+
+/// A large set of voters of which each reaches all others. It is grown from each voter in turn, which can only err
+/// towards a refusal.
+fn largest_connected<'v>(voters: &[Ready<'v>]) -> Vec<Ready<'v>> {
+    let grown_from = |first: usize| {
+        let mut set: Vec<Ready<'v>> = Vec::new();
+        for voter in voters[first..].iter().chain(&voters[..first]) {
+            if set.iter().all(|other| reaches(voter, other) && reaches(other, voter)) {
+                set.push(voter);
+            }
+        }
+        set
+    };
+    (0..voters.len()).map(grown_from).max_by_key(Vec::len).unwrap_or_default()
+}
+
+/// etcd reports no links, so its linearizable read has to suffice.
+fn reaches(from: &Server, to: &Server) -> bool {
+    !from.is_dolmen || from.links.iter().any(|link| link.id == to.id() && link.sending && link.receiving)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use dolmen_client::history::PeerLink;
 
-    fn members(voters: u64, learners: u64) -> Vec<pb::Member> {
-        let member = |id| pb::Member { id, name: format!("m{id}"), is_learner: id > voters, ..Default::default() };
-        (1..=voters + learners).map(member).collect()
+    use super::*;
+    use crate::cluster::leader::tests::server;
+
+    fn absence() -> Absence {
+        Absence { url: "a:1".into(), error: Error::deadline(), is_refusal: false }
     }
 
-    /// Whether `id` may stop if the members in `indexes` respond.
-    fn judged(members: &[pb::Member], id: u64, indexes: &[(u64, u64)]) -> Result<(), String> {
-        let others: Vec<Progress> =
-            indexes.iter().map(|(id, index)| Progress { id: *id, applied: *index, index: *index }).collect();
-        may_stop(members, &members[id as usize - 1], &others).map_err(|error| error.to_string())
+    fn member(id: u64) -> Member {
+        let listed = pb::Member { id, name: format!("m{id}"), ..Default::default() };
+        Member { listed, server: Err(absence()), report: None, is_verified: false, is_heard: false }
+    }
+
+    fn dolmen(id: u64, peers: &[u64]) -> Result<Server, Unready> {
+        let link = |id: &u64| PeerLink { id: *id, sending: true, receiving: true, round_trip: 0.0 };
+        Ok(Server { is_dolmen: true, links: peers.iter().map(link).collect(), ..server(id, 7) })
+    }
+
+    /// Whether member 1 may stop beside the voters 2, 3 and so on: the size of the quorum, or the error.
+    fn judged(others: &[Result<Server, Unready>]) -> Result<usize, String> {
+        let members: Vec<Member> = (2..).take(others.len()).map(member).collect();
+        let others = members.iter().zip(others).map(|(member, ready)| (member, ready.as_ref().map_err(Clone::clone)));
+        remaining_quorum(&member(1).listed, others.collect()).map(|it| it.len()).map_err(|error| error.to_string())
     }
 
     #[test]
     fn a_name_takes_precedence_over_an_id() {
-        let mut all = members(3, 0);
-        all[0].name = "3".into();
-        let found = |name, id| find(&all, name, id).map(|member| member.id);
+        let mut all = [1, 2, 3].map(member);
+        all[0].listed.name = "3".into();
+        let found = |name, id| find(&all, name, id).map(|member| member.listed.id);
         assert_eq!([found("m2", None), found("3", Some(3)), found("2", Some(2))], [Some(2), Some(1), Some(2)]);
         assert_eq!(found("nobody", None), None);
     }
 
     #[test]
     fn a_member_may_stop_while_the_others_are_a_majority() {
-        let three = members(3, 1);
-        assert_eq!(judged(&three, 1, &[(2, 90_000), (3, 90_100)]), Ok(()));
-        assert_eq!(judged(&three, 4, &[]), Ok(()), "a learner is missed by nobody");
-        let lags = judged(&three, 1, &[(2, 90_000), (3, 5)]).unwrap_err();
-        assert_eq!(
-            lags,
-            "writes need 2 voting members, and 1 would be left; 3 (m3) does not answer, cannot sync its log, or lags behind"
-        );
-        assert!(judged(&three, 2, &[(1, 7)]).unwrap_err().contains("3 (m3)"));
-        assert_eq!(judged(&members(1, 1), 1, &[]).unwrap_err(), "it is the only voting member");
-        let two = judged(&members(2, 0), 1, &[(2, 7)]).unwrap_err();
-        assert_eq!(two, "writes need 2 voting members, and 1 would be left");
+        assert_eq!(judged(&[Ok(server(2, 90_000)), Ok(server(3, 90_100))]), Ok(2));
+        let one_left = "writes need 2 voting members, and 1 would be left";
+        for third in [Ok(server(3, 5)), Err(Unready::Down(absence())), Err(Unready::SyncStalled)] {
+            assert!(judged(&[Ok(server(2, 90_000)), third]).unwrap_err().ends_with(one_left));
+        }
+        assert!(judged(&[Ok(server(2, 7))]).unwrap_err().ends_with(one_left));
+        assert!(judged(&[]).unwrap_err().ends_with("it is the only voting member"));
+    }
+
+    #[test]
+    fn a_member_that_cannot_be_asked_is_neither_counted_nor_called_down() {
+        let unknown = || Err(Unready::Unknown(absence()));
+        assert!(judged(&[Ok(server(2, 7)), unknown()]).unwrap_err().starts_with("cannot tell"));
+        assert!(judged(&[Err(Unready::Down(absence())), unknown()]).unwrap_err().contains("not safe"));
+        assert_eq!(judged(&[Ok(server(2, 7)), Ok(server(3, 7)), Ok(server(4, 7)), unknown()]), Ok(3));
+    }
+
+    #[test]
+    fn the_remaining_voters_must_reach_each_other() {
+        assert_eq!(judged(&[dolmen(2, &[1, 3]), dolmen(3, &[1, 2])]), Ok(2));
+        assert_eq!(judged(&[dolmen(2, &[3]), Ok(server(3, 7))]), Ok(2));
+        for third in [dolmen(3, &[1]), dolmen(3, &[1, 2]), Ok(server(3, 7))] {
+            assert!(judged(&[dolmen(2, &[1]), third]).unwrap_err().ends_with("connected to each other"));
+        }
+        assert_eq!(judged(&[dolmen(2, &[1]), dolmen(3, &[4, 5]), dolmen(4, &[3, 5]), dolmen(5, &[3, 4])]), Ok(3));
     }
 }

@@ -5,3 +5,4 @@ pub mod drain;
 pub mod flags;
 pub mod leader;
 pub mod rescue;
+pub mod view;

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use dolmen_client::{Client, Code, Config, Error, pb, text};
+use dolmen_client::{Client, Code, Config, Error, pb};
 use dolmen_types::conditions::{Kind, Report};
-use tokio::task::JoinSet;
 
-use super::conditions::{fetch, in_status, member_list, partial_status};
-
-/// Time limit for the conditions of an endpoint, which need no quorum.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+use super::conditions::{in_status, partial_status};
+use super::view::{Absence, Finder, Member};
 
 /// A member and its responses.
 #[derive(Clone, Debug, Default)]
@@ -18,9 +15,21 @@ pub struct SurveyedMember {
     /// For a member that sent a report, this has only the fields that the report provides.
     pub status: Option<pb::StatusResponse>,
     pub report: Option<Report>,
+    /// Why there is no status.
+    pub absence: Option<Absence>,
+    /// There is no status, but another member receives its messages.
+    pub is_heard: bool,
+    /// The status is from an advertised URL, where a server of another cluster with the same ids could be.
+    pub is_unverified: bool,
 }
 
 impl SurveyedMember {
+    fn of(Member { listed, server, report, is_verified, is_heard }: Member) -> Self {
+        let status = report.as_ref().map(partial_status).or_else(|| Some(server.as_ref().ok()?.status.clone()));
+        let (absence, is_unverified) = (server.err().filter(|_| status.is_none()), status.is_some() && !is_verified);
+        Self { member: listed, status, report, absence, is_heard, is_unverified }
+    }
+
     /// The evidence of a condition that is part of the status.
     pub fn condition(&self, kind: Kind) -> Option<&str> {
         in_status(self.status.as_ref()?, kind)
@@ -34,90 +43,37 @@ pub enum RescueError {
     Request(#[from] Error),
     #[error("authentication is enabled, and logging in needs a quorum: {0}")]
     LoginUnavailable(Error),
+    #[error("cannot tell whether the cluster has a quorum: {0}")]
+    Refused(Absence),
 }
 
 /// Asks every member for its conditions, or else for its status; sorted by name.
 ///
 /// # Errors
-/// The members cannot be listed, or one requires a login in plain text although the endpoints use TLS.
+/// The members cannot be listed, or none has a leader and one has refused the caller.
 pub async fn survey(config: Config, timeout: Duration) -> Result<Vec<SurveyedMember>, RescueError> {
-    let lazy = Client::connect_lazily(config.clone())?.with_timeout(Some(timeout));
-    let mut named = JoinSet::new();
-    for client in config.endpoints.iter().map(|endpoint| lazy.at(endpoint)) {
-        named.spawn(async move { fetch(&client, timeout.min(REPORT_TIMEOUT)).await });
-    }
-    let reports: Vec<Report> = named.join_all().await.into_iter().flatten().collect();
-    let (client, list) = match reports.iter().max_by_key(|report| report.committed).and_then(member_list) {
-        Some(list) => (lazy, list),
-        None => log_in_and_list(config.clone(), timeout).await?,
-    };
-    let cluster_id = list.header.unwrap_or_default().cluster_id;
-    let mut answers = JoinSet::new();
-    for member in list.members {
-        let known = reports.iter().find(|report| (report.cluster_id, report.member_id) == (cluster_id, member.id));
-        answers.spawn(ask(client.clone(), config.clone(), cluster_id, member, known.cloned(), timeout));
-    }
-    let mut asked = answers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    asked.sort_by_key(|SurveyedMember { member, .. }| (member.name.clone(), member.id));
-    Ok(asked)
-}
-
-/// Tries the member's URLs, unless its report is known. A server of another cluster at its URL does not count.
-async fn ask(
-    client: Client,
-    config: Config,
-    cluster_id: u64,
-    member: pb::Member,
-    known: Option<Report>,
-    timeout: Duration,
-) -> Result<SurveyedMember, Error> {
-    if let Some(report) = known {
-        return Ok(SurveyedMember { member, status: Some(partial_status(&report)), report: Some(report) });
-    }
-    let anonymous =
-        Client::connect_lazily(Config { user: None, token: None, ..config.clone() })?.with_timeout(Some(timeout));
-    let mut needs_login = None;
-    for url in member.client_ur_ls.clone() {
-        let is_downgrade = config.is_tls_downgrade(&url);
-        let client = if is_downgrade { anonymous.at(&url) } else { client.at(&url) };
-        let report = fetch(&client, timeout.min(REPORT_TIMEOUT)).await;
-        let status = match &report {
-            Ok(report) => Ok(partial_status(report)),
-            Err(error) if is_downgrade && error.code() == Code::Unauthenticated => Err(error.clone()),
-            Err(_) => client.status().await,
-        };
-        if is_downgrade
-            && status.as_ref().is_err_and(|error| error.code() == Code::Unauthenticated || error.is(text::USER_EMPTY))
+    // A login needs a quorum, so it is left until a member asks for it.
+    let client = Client::connect_lazily(config)?;
+    let found = Finder::new(client.clone(), timeout).find().await;
+    let failed = |error: Error, is_refusal: bool| match error.code() {
+        Code::DeadlineExceeded | Code::Unavailable
+            if is_refusal && client.config().user.is_some() && !client.has_token() =>
         {
-            needs_login = Some(dolmen_cli::escape::line(&url));
+            RescueError::LoginUnavailable(error)
         }
-        let (status, report) = (status.ok(), report.ok());
-        if status.as_ref().and_then(|status| status.header).is_some_and(|header| header.cluster_id == cluster_id) {
-            return Ok(SurveyedMember { member, status, report });
-        }
+        _ => RescueError::Request(error),
+    };
+    let view = found.map_err(|absence| failed(absence.error, absence.is_refusal))?;
+    if let Some(error) = view.list_error {
+        return Err(failed(error, true));
     }
+    let asked: Vec<SurveyedMember> = view.members.into_iter().map(SurveyedMember::of).collect();
     // A running member must not be reported as lost.
-    match needs_login {
-        Some(url) => {
-            Err(Error::client(format!("{url} requires a login without TLS; to allow that, add it to --endpoints")))
-        }
-        None => Ok(SurveyedMember { member, status: None, report: None }),
+    let refusal = asked.iter().filter_map(|it| it.absence.as_ref()).find(|it| it.is_refusal && !it.error.is_timeout());
+    match (refusal, Verdict::of(&asked)) {
+        (None, _) | (_, Verdict::HasLeader(_) | Verdict::UnverifiedLeader(_)) => Ok(asked),
+        (Some(refusal), _) => Err(RescueError::Refused(refusal.clone())),
     }
-}
-
-/// Lists members that report no conditions. Logs in only if the cluster requires it, because that needs a quorum.
-async fn log_in_and_list(config: Config, timeout: Duration) -> Result<(Client, pb::MemberListResponse), RescueError> {
-    let mut client = Client::connect(Config { user: None, ..config.clone() }).await?.with_timeout(Some(timeout));
-    let mut listed = client.member_list(false).await;
-    if config.user.is_some() && listed.as_ref().is_err_and(|error| error.is(text::USER_EMPTY)) {
-        let connected = Client::connect(config).await.map_err(|error| match error.code() {
-            Code::DeadlineExceeded | Code::Unavailable => RescueError::LoginUnavailable(error),
-            _ => RescueError::Request(error),
-        });
-        client = connected?.with_timeout(Some(timeout));
-        listed = client.member_list(false).await;
-    }
-    Ok((client, listed?))
 }
 
 /// Whether the cluster needs a rescue, and from which member, according to the members' responses.
@@ -125,6 +81,8 @@ async fn log_in_and_list(config: Config, timeout: Duration) -> Result<(Client, p
 pub enum Verdict<'a> {
     /// The id of the leader: no rescue is needed.
     HasLeader(u64),
+    /// The id of a leader that only unverified servers report.
+    UnverifiedLeader(u64),
     NoAnswer,
     OneSurvivor(&'a pb::Member),
     /// The best survivor has the highest last term and index, which only its data directory shows. A status has the
@@ -135,17 +93,14 @@ pub enum Verdict<'a> {
 impl<'a> Verdict<'a> {
     /// Interprets the result of [`survey`].
     pub fn of(asked: &'a [SurveyedMember]) -> Self {
-        let alive: Vec<_> = asked
-            .iter()
-            .filter_map(|SurveyedMember { member, status, .. }| Some((member, status.as_ref()?.leader)))
-            .collect();
-        if let Some((_, leader)) = alive.iter().find(|(_, leader)| *leader != 0) {
-            return Self::HasLeader(*leader);
-        }
-        match alive[..] {
-            [] => Self::NoAnswer,
-            [(member, _)] => Self::OneSurvivor(member),
-            _ => Self::CompareLogs,
+        let leader = |asked: &SurveyedMember| asked.status.as_ref().map_or(0, |status| status.leader);
+        let alive: Vec<_> = asked.iter().filter(|asked| asked.status.is_some() || asked.is_heard).collect();
+        match (alive.iter().filter(|it| leader(it) != 0).min_by_key(|it| it.is_unverified), &alive[..]) {
+            (Some(led), _) if led.is_unverified => Self::UnverifiedLeader(leader(led)),
+            (Some(led), _) => Self::HasLeader(leader(led)),
+            (None, []) => Self::NoAnswer,
+            (None, [only]) => Self::OneSurvivor(&only.member),
+            (None, _) => Self::CompareLogs,
         }
     }
 }
@@ -154,13 +109,28 @@ impl<'a> Verdict<'a> {
 mod tests {
     use super::*;
 
+    fn answering(status: pb::StatusResponse) -> SurveyedMember {
+        SurveyedMember { status: Some(status), ..SurveyedMember::default() }
+    }
+
     #[test]
     fn the_commit_index_does_not_choose_a_survivor() {
-        let asked = [9, 7].map(|raft_index| SurveyedMember {
-            status: Some(pb::StatusResponse { raft_index, ..Default::default() }),
-            ..SurveyedMember::default()
-        });
+        let asked = [9, 7].map(|raft_index| answering(pb::StatusResponse { raft_index, ..Default::default() }));
         assert_eq!(Verdict::of(&asked), Verdict::CompareLogs);
         assert_eq!(Verdict::of(&asked[..1]), Verdict::OneSurvivor(&asked[0].member));
+    }
+
+    #[test]
+    fn a_member_that_only_its_peer_hears_is_a_survivor() {
+        let asked = [answering(Default::default()), SurveyedMember { is_heard: true, ..SurveyedMember::default() }];
+        assert_eq!(Verdict::of(&asked), Verdict::CompareLogs);
+    }
+
+    #[test]
+    fn the_leader_of_an_unverified_server_proves_no_quorum() {
+        let led = answering(pb::StatusResponse { leader: 2, ..Default::default() });
+        let asked = [answering(Default::default()), SurveyedMember { is_unverified: true, ..led.clone() }, led];
+        assert_eq!(Verdict::of(&asked[..2]), Verdict::UnverifiedLeader(2));
+        assert_eq!(Verdict::of(&asked), Verdict::HasLeader(2));
     }
 }

@@ -1,104 +1,140 @@
-//! Finds the members whose histories can answer questions about the past.
+//! Chooses the members whose histories can answer questions about the past.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dolmen_client::{Client, Code, Error, history, pb};
+use dolmen_client::history::CoverageResponse;
+use dolmen_client::{Client, Code, Error, text};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{HistoryError, beginning};
+use crate::cluster::view::{Absence, Finder, Server, View, all, own_answer};
 
 /// How long to wait for other members after the first response.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// A member that was asked how far back its history reaches.
 pub struct HistorySource {
+    /// Empty for a member that advertises no URL.
     pub endpoint: String,
-    /// The member's id; 0: unknown, because it did not respond and no member advertises its URL.
-    pub member: u64,
-    /// Only connects to this member.
-    pub client: Client,
-    pub coverage: Result<history::CoverageResponse, Error>,
+    /// For printing.
+    pub name: String,
+    pub answer: Result<(Server, CoverageResponse), Error>,
 }
 
-impl HistorySource {
-    /// The first revisions of its history and of the period in which it has every version; `None` if it did not
-    /// respond.
-    fn first(&self) -> Option<(i64, i64)> {
-        let coverage = self.coverage.as_ref().ok()?;
-        Some((beginning(coverage).revision, coverage.first.unwrap_or_default().revision))
-    }
-}
-
-/// Asks all members of the cluster concurrently how far back their histories reach: those at the endpoints, and the
-/// others at their advertised URLs. The result contains each member once.
+/// How far back the history of a server reaches.
 ///
 /// # Errors
-/// A task of this program has failed.
-pub async fn history_sources(client: &Client, timeout: Duration) -> Result<Vec<HistorySource>, HistoryError> {
-    let mut requests = CoverageRequests::new(client, timeout);
-    for endpoint in client.endpoints() {
-        requests.ask(endpoint);
-    }
-    requests.ask_others().await;
-    let mut sources = Vec::new();
-    while let Some(source) = requests.next().await? {
-        sources.push(source);
-    }
-    Ok(requests.deduplicate(sources))
+/// It keeps none, or does not answer within `timeout`.
+pub async fn coverage(server: Server, timeout: Duration) -> Result<(Server, CoverageResponse), Error> {
+    let coverage = server.client.with_timeout(Some(timeout)).history_coverage().await?;
+    own_answer(server.id(), coverage.header).map(|()| (server, coverage))
 }
 
-/// The member with the longest history. Lengths differ, because a replaced member has to copy the history first. After
-/// the first response, other members get [`GRACE`] to respond. `not_asked` gets an error for each member that may have a
-/// longer history, but was not asked because the login would have left TLS.
+/// Asks each member once, and the other servers at the endpoints.
+pub async fn history_sources(view: &View, timeout: Duration) -> Vec<HistorySource> {
+    let members = view.members.iter().map(|member| {
+        // A learner refuses the call, which says more than that it cannot be verified.
+        let server = member.verified().map_err(|absence| match &member.server {
+            Ok(server) if server.status.is_learner && server.status.leader != 0 => {
+                Absence { error: Error::status(Code::FailedPrecondition, text::NOT_SUPPORTED_FOR_LEARNER), ..absence }
+            }
+            _ => absence,
+        });
+        (member.name(), server.cloned())
+    });
+    let unlisted = view.unlisted.iter().map(|server| (format!("{:x}", server.id()), Ok(server.clone())));
+    let asked = members.chain(unlisted).map(|(name, server)| async move {
+        match server {
+            Ok(server) => {
+                HistorySource { endpoint: server.endpoint.clone(), name, answer: coverage(server, timeout).await }
+            }
+            Err(absence) => HistorySource { endpoint: absence.url, name, answer: Err(absence.error) },
+        }
+    });
+    all(asked.collect()).await
+}
+
+/// The verified server with the longest history. Lengths differ, because a replaced member has to copy the history
+/// first. `not_asked` gets the name of each member that may have a longer one, and the reason.
 ///
 /// # Errors
-/// No member could be asked, or none keeps a history.
+/// No member could be asked, or none keeps a history; the endpoints belong to several clusters.
 pub async fn history_source(
-    client: &Client,
+    finder: &mut Finder,
     timeout: Duration,
-    not_asked: impl FnMut(Error),
-) -> Result<(Client, history::CoverageResponse), HistoryError> {
-    let mut requests = CoverageRequests::new(client, timeout);
-    for endpoint in client.endpoints() {
-        requests.ask(endpoint);
+    mut not_asked: impl FnMut(String, Absence),
+) -> Result<(Client, CoverageResponse), HistoryError> {
+    let named = finder.at_endpoints().await.map_err(|absence| absence.error)?;
+    if let Some(several) = named.several_clusters {
+        return Err(several.into());
     }
-    requests.ask_others().await;
-    let (mut best, mut failed, mut end) = (None::<HistorySource>, None, None);
-    let (mut answered, mut withheld) = (BTreeSet::new(), Vec::new());
-    loop {
-        let next = requests.next();
-        let next = match end {
-            Some(end) => tokio::time::timeout_at(end, next).await.unwrap_or(Ok(None))?,
-            None => next.await?,
-        };
-        let Some(source) = next else { break };
-        if let Some(first) = source.first() {
-            answered.insert(source.member);
-            end = end.or(Some(Instant::now() + GRACE));
-            if best.as_ref().and_then(HistorySource::first).is_none_or(|known| first < known) {
-                best = Some(source);
+    let mut search = Search::default();
+    search.ask(named.verified(), timeout).await;
+    if !search.is_complete() {
+        let view = finder.find().await.map_err(|absence| absence.error)?;
+        let is_new = |server: &&Server| named.verified().all(|asked| asked.id() != server.id());
+        search.ask(view.verified().filter(is_new), timeout).await;
+        let could_serve = view.members.iter().filter(|it| !it.listed.is_learner && !it.listed.client_ur_ls.is_empty());
+        for member in could_serve.filter(|_| !search.is_complete()) {
+            if let Err(absence) = member.verified() {
+                not_asked(member.name(), absence);
             }
-            // No history can be longer.
-            if first.1 <= 1 {
-                withheld.clear();
-                break;
+        }
+        let refused = || view.members.iter().find_map(|member| Some(member.verified().err()?.error));
+        search.failure = search.failure.or_else(refused);
+    }
+    match search.best {
+        Some((server, coverage)) => Ok((server.client, coverage)),
+        None => Err(search.failure.map_or(HistoryError::NoEndpoint, HistoryError::Request)),
+    }
+}
+
+/// The longest history so far.
+#[derive(Default)]
+struct Search {
+    best: Option<(Server, CoverageResponse)>,
+    failure: Option<Error>,
+}
+
+impl Search {
+    /// No history can be longer.
+    fn is_complete(&self) -> bool {
+        self.best.as_ref().is_some_and(|(_, coverage)| first_revisions(coverage).1 <= 1)
+    }
+
+    /// Once there is a history, the other servers get [`GRACE`] to respond.
+    async fn ask(&mut self, servers: impl Iterator<Item = &Server>, timeout: Duration) {
+        let mut answers: JoinSet<_> = servers.map(|server| coverage(server.clone(), timeout)).collect();
+        let mut end = None;
+        while !self.is_complete() {
+            end = end.or_else(|| self.best.as_ref().map(|_| Instant::now() + GRACE));
+            let next = match end {
+                Some(end) => timeout_at(end, answers.join_next()).await.unwrap_or(None),
+                None => answers.join_next().await,
+            };
+            let Some(answer) = next else { return };
+            match answer.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())) {
+                Ok(found)
+                    if self.best.as_ref().is_none_or(|best| first_revisions(&found.1) < first_revisions(&best.1)) =>
+                {
+                    self.best = Some(found);
+                }
+                Ok(_) => {}
+                // In a mixed cluster, etcd members answer `Unimplemented`. Prefer the error of a Dolmen member, which
+                // says why the history could not be read.
+                Err(error) => {
+                    self.failure =
+                        self.failure.take().filter(|known| known.code() != Code::Unimplemented).or(Some(error));
+                }
             }
-        } else if source.coverage.as_ref().is_err_and(Error::is_login_withheld) {
-            withheld.push(source);
-        } else {
-            // In a mixed cluster, etcd members answer `Unimplemented`. Prefer the error of a Dolmen member, which says
-            // why the history could not be read.
-            failed = failed.filter(|known: &Error| known.code() != Code::Unimplemented).or(source.coverage.err());
         }
     }
-    let unknown = requests.deduplicate(withheld).into_iter().filter(|source| !answered.contains(&source.member));
-    unknown.filter_map(|source| source.coverage.err()).for_each(not_asked);
-    match best.map(|best| (best.client, best.coverage)) {
-        Some((client, Ok(coverage))) => Ok((client, coverage)),
-        _ => Err(failed.map_or(HistoryError::NoEndpoint, HistoryError::Request)),
-    }
+}
+
+/// The first revisions of a history, and of the period in which it has every version.
+fn first_revisions(coverage: &CoverageResponse) -> (i64, i64) {
+    (beginning(coverage).revision, coverage.first.unwrap_or_default().revision)
 }
 
 /// Whether the member that responds keeps a history, which etcd does not.
@@ -110,62 +146,4 @@ pub async fn has_history(client: &Client) -> Result<bool, HistoryError> {
         Err(error) if error.code() == Code::Unimplemented => Ok(false),
         outcome => outcome.map(|_| true).map_err(HistoryError::Request),
     }
-}
-
-/// Members that have been asked, some of which have not responded yet.
-struct CoverageRequests {
-    client: Client,
-    limit: Duration,
-    answers: JoinSet<HistorySource>,
-    members: Vec<pb::Member>,
-}
-
-impl CoverageRequests {
-    fn new(client: &Client, limit: Duration) -> Self {
-        Self { client: client.clone(), limit, answers: JoinSet::new(), members: Vec::new() }
-    }
-
-    fn ask(&mut self, endpoint: &str) {
-        let client = self.client.at(endpoint);
-        let (endpoint, limit) = (endpoint.to_owned(), self.limit);
-        self.answers.spawn(async move {
-            let coverage = client.with_timeout(Some(limit)).history_coverage().await;
-            let header = coverage.as_ref().ok().and_then(|coverage| coverage.header.as_ref());
-            HistorySource { member: header.map_or(0, |header| header.member_id), endpoint, client, coverage }
-        });
-    }
-
-    /// Asks the members that are not among the endpoints. If the members cannot be listed, only the endpoints are
-    /// asked.
-    async fn ask_others(&mut self) {
-        let members = self.client.with_timeout(Some(self.limit)).member_list(false).await;
-        self.members = members.map(|found| found.members).unwrap_or_default();
-        let at_endpoint = |url: &String| self.client.endpoints().iter().any(|endpoint| is_same(url, endpoint));
-        let others = self.members.iter().filter(|member| !member.client_ur_ls.iter().any(at_endpoint));
-        for url in others.flat_map(|member| member.client_ur_ls.clone()).collect::<Vec<_>>() {
-            self.ask(&url);
-        }
-    }
-
-    async fn next(&mut self) -> Result<Option<HistorySource>, HistoryError> {
-        self.answers.join_next().await.transpose().map_err(HistoryError::Task)
-    }
-
-    /// Removes duplicates of members with several URLs or names, preferring those that responded.
-    fn deduplicate(&self, mut sources: Vec<HistorySource>) -> Vec<HistorySource> {
-        for source in sources.iter_mut().filter(|source| source.member == 0) {
-            let has = |member: &&pb::Member| member.client_ur_ls.iter().any(|url| is_same(url, &source.endpoint));
-            source.member = self.members.iter().find(has).map_or(0, |member| member.id);
-        }
-        sources.sort_by_key(|source| (source.coverage.is_err(), source.member));
-        let mut seen = BTreeSet::new();
-        sources.retain(|source| source.member == 0 || seen.insert(source.member));
-        sources
-    }
-}
-
-/// Whether two endpoints are the same, with or without a scheme.
-fn is_same(a: &str, b: &str) -> bool {
-    let address = |endpoint: &str| endpoint.split_once("://").map_or(endpoint, |(_, address)| address).to_owned();
-    address(a) == address(b)
 }

@@ -1,14 +1,13 @@
 //! The members, their recent metrics and events, and doctor's findings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use dolmen_admin::browse::members::{Members, ReachableMember};
 use dolmen_admin::browse::{is_unimplemented, samples};
+use dolmen_admin::cluster::view::{Member, Server, View, cause, own_answer};
 use dolmen_admin::metrics;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::history::{Moment, RecentRequest, RecentResponse};
-use dolmen_client::{Error, pb};
 use dolmen_doctor as doctor;
 use dolmen_types::hex_id;
 use jiff::Timestamp;
@@ -28,27 +27,31 @@ const VERSION_AGE: Duration = Duration::from_secs(15);
 
 pub async fn members(settings: &Settings, session: &Session) -> Outcome {
     let members = session.members_within(Duration::from_secs(1)).await?;
-    let errors = members.all.iter().filter_map(|(_, reached)| reached.as_ref().err());
-    if let Some(denied) = errors.map(|error| Problem::from(error.clone())).find(|problem| problem.kind == Kind::Denied)
-        && members.best().is_none()
-        && members.reports.is_empty()
+    let view = &members.view;
+    let errors = view.members.iter().filter_map(|member| member.server.as_ref().err());
+    if let Some(denied) = errors.map(|it| Problem::from(it.error.clone())).find(|problem| problem.kind == Kind::Denied)
+        && view.best().is_none()
+        && view.members.iter().all(|member| member.report.is_none())
     {
         return Err(denied);
     }
-    read_versions(session, &members).await;
+    if let Some(error) = &view.list_error {
+        return Err(error.clone().into());
+    }
+    read_versions(session, view).await;
     let moment = |moment: Option<Moment>| {
         let Moment { revision, time } = moment.unwrap_or_default();
         json!({"revision": revision.to_string(), "time": time})
     };
     let history = members.longest_history().map(|(_, it)| json!({"first": moment(it.first), "last": moment(it.last)}));
-    let header = members.best().map(ReachableMember::header).unwrap_or_default();
+    let header = view.best().map(Server::header).unwrap_or_default();
     Ok(json!({
-        "id": hex_id(members.cluster_id),
+        "id": hex_id(view.cluster_id),
         "name": settings.name,
         "revision": header.revision.to_string(),
-        "leader": members.leader().map(hex_id),
-        "members": members.all.iter().map(|one| member(session, &members, one)).collect::<Value>(),
-        "dolmen": members.reached().any(|member| member.is_dolmen),
+        "leader": view.leader().map(hex_id),
+        "members": view.members.iter().map(|one| member(session, one)).collect::<Value>(),
+        "dolmen": view.verified().any(|member| member.is_dolmen),
         "history": history,
         "write": settings.write,
         "kubernetes": settings.layout.ranges().iter().map(|(root, _)| raw(root)).collect::<Value>(),
@@ -60,14 +63,14 @@ pub async fn members(settings: &Settings, session: &Session) -> Outcome {
 
 /// Reads each member's Dolmen version from its metrics, which need no role. Its status only has the version of etcd's
 /// API.
-async fn read_versions(session: &Session, members: &Members) {
-    let dolmens = || members.reached().filter(|it| it.is_dolmen).map(|it| (it.header().member_id, &it.endpoint));
+async fn read_versions(session: &Session, view: &View) {
+    let dolmens = || view.servers().filter(|it| it.is_dolmen).map(|it| (it.header().member_id, &it.endpoint));
     session.versions.borrow_mut().retain(|id, (at, _)| at.elapsed() < VERSION_AGE && dolmens().any(|it| it.0 == *id));
     let mut asked = JoinSet::new();
     for (id, endpoint) in dolmens().filter(|(id, _)| !session.versions.borrow().contains_key(id)) {
         let (endpoint, config) = (endpoint.clone(), session.config.clone());
         asked.spawn(async move {
-            let fetched = tokio::time::timeout(RECENT_TIMEOUT, metrics::fetch(&endpoint, &config)).await;
+            let fetched = tokio::time::timeout(RECENT_TIMEOUT, metrics::fetch_own(id, &endpoint, &config)).await;
             let version =
                 |it: metrics::Metrics| Some(it.series("dolmen_build_info").next()?.label("version").to_owned());
             (id, (Instant::now(), fetched.ok().and_then(Result::ok).and_then(version)))
@@ -77,13 +80,8 @@ async fn read_versions(session: &Session, members: &Members) {
     session.versions.borrow_mut().extend(read);
 }
 
-fn member(
-    session: &Session,
-    members: &Members,
-    (member, reached): &(pb::Member, Result<ReachableMember, Error>),
-) -> Value {
-    let status = |reached: &ReachableMember| {
-        let ReachableMember { endpoint, status, is_dolmen, .. } = reached;
+fn member(session: &Session, Member { listed: member, server, report, is_heard, .. }: &Member) -> Value {
+    let status = |Server { endpoint, status, is_dolmen, .. }: &Server| {
         json!({
             "endpoint": endpoint,
             "dolmen": is_dolmen,
@@ -103,10 +101,10 @@ fn member(
         "learner": member.is_learner,
         "shadow": dolmen_admin::shadow::membership::is_shadow(member),
         "urls": member.client_ur_ls,
-        "status": reached.as_ref().ok().map(status),
-        "connected": members.connected.contains(&member.id),
-        "conditions": members.reports.get(&member.id).map(|report| &report.conditions),
-        "error": reached.as_ref().err().map(ToString::to_string),
+        "status": server.as_ref().ok().map(status),
+        "connected": is_heard,
+        "conditions": report.as_ref().map(|report| &report.conditions),
+        "error": server.as_ref().map_or_else(|absence| Some(&absence.error), |server| server.doubt.as_ref()).map(cause),
     })
 }
 
@@ -124,17 +122,18 @@ enum Reading {
 
 pub async fn recent(session: &Session, RecentParams { since }: RecentParams) -> Outcome {
     let mut asked = JoinSet::new();
-    for member in session.members().await?.reached() {
+    for member in session.members().await?.view.verified() {
         let (id, config) = (member.header().member_id, session.config.clone());
         let (client, endpoint) = (member.client.with_timeout(Some(RECENT_TIMEOUT)), member.endpoint.clone());
         let request = RecentRequest { since: since.get(&hex_id(id)).copied().unwrap_or(0) };
         asked.spawn(async move {
             let reading = match client.inspect_recent(request).await {
                 Err(error) if is_unimplemented(&error) => {
-                    let fetched = tokio::time::timeout(RECENT_TIMEOUT, metrics::fetch(&endpoint, &config)).await;
+                    let fetched =
+                        tokio::time::timeout(RECENT_TIMEOUT, metrics::fetch_own(id, &endpoint, &config)).await;
                     fetched.ok()?.ok().map(|metrics| Reading::Metrics(Timestamp::now().as_millisecond(), metrics))
                 }
-                recent => recent.ok().map(Reading::Recent),
+                recent => recent.ok().filter(|recent| own_answer(id, recent.header).is_ok()).map(Reading::Recent),
             };
             Some((id, reading?))
         });
@@ -209,8 +208,9 @@ pub async fn doctor(
     if settings.etcd.is_none() {
         // Passing the members that the console already knows lets doctor work when the configured endpoints are down.
         let members = session.members().await.unwrap_or_default();
-        let found = members.reached().map(|member| member.endpoint.clone());
-        options.discovered = found.filter(|endpoint| !session.config.endpoints.contains(endpoint)).collect();
+        let found = members.view.verified().map(|server| server.endpoint.clone()).collect::<BTreeSet<_>>();
+        options.discovered =
+            found.into_iter().filter(|endpoint| !session.config.endpoints.contains(endpoint)).collect();
         config.endpoints.extend_from_slice(&options.discovered);
     }
     let report = doctor::examine(&config, &options).await;

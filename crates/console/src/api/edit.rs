@@ -76,7 +76,7 @@ pub async fn delete_plan(settings: &Settings, session: &Session, Delete { key, p
     let client = session.quorum().await?;
     let (keys, revision) = Removal::new(&client, &settings.layout, key.0.clone(), prefix).await?.count(&client).await?;
     let command = Suggestion::here(if prefix { "etcdctl del --prefix" } else { "etcdctl del" }).arg(&key.word());
-    if keys > ETCD_DELETIONS && session.members().await?.reached().any(|member| !member.is_dolmen) {
+    if keys > ETCD_DELETIONS && session.members().await?.view.servers().any(|member| !member.is_dolmen) {
         let text = format!("etcd would load all {keys} keys with their values to check that they have not changed");
         return Err(Problem::new(Kind::Failed, text).hint(format!("`{command}` deletes them without that check")));
     }

@@ -21,11 +21,11 @@ const MAX_GROUPS: usize = 100;
 
 pub async fn members(session: &Session) -> Outcome {
     let mut asked = JoinSet::new();
-    for member in session.members().await?.reached().filter(|member| member.is_dolmen) {
+    for member in session.members().await?.view.verified().filter(|member| member.is_dolmen) {
         let (id, client) = (member.header().member_id, member.client.with_timeout(Some(TIMEOUT)));
         let (endpoint, config) = (member.endpoint.clone(), session.config.clone());
         asked.spawn(async move {
-            let fetched = tokio::time::timeout(TIMEOUT, metrics::fetch(&endpoint, &config));
+            let fetched = tokio::time::timeout(TIMEOUT, metrics::fetch_own(id, &endpoint, &config));
             let (usage, fetched) = tokio::join!(client.space_usage(UsageRequest::default()), fetched);
             // `inspect_describe` is only called if `space_usage` succeeded, so that a user without the role root is
             // refused only once.
@@ -64,7 +64,7 @@ pub async fn groups(session: &Session, GroupsParams { by, depth }: GroupsParams)
     };
     let request = UsageRequest { by: grouping as i32, depth: depth.max(1).into() };
     let (mut usage, members) = (client.space_usage(request).await?, session.members().await?);
-    let uncounted = watchers::add_other_members(&mut usage, request, &members, Some(LONG_TIMEOUT)).await;
+    let uncounted = watchers::add_other_members(&mut usage, request, &members.view, Some(LONG_TIMEOUT)).await;
     let groups = usage.groups.iter().take(MAX_GROUPS).map(|it| {
         let rate = usage::rate(it, usage.window);
         json!({

@@ -1,14 +1,12 @@
 //! `member drain`: prepares a member for being stopped, or reports why it is not safe. It only uses requests that etcd
 //! supports, so it works with any member.
 
-use std::time::Instant;
-
-use dolmen_admin::cluster::drain::{DrainError, Drained, drain};
+use dolmen_admin::cluster::drain::{DrainError, Drained, UnsafeToStop, drain};
 use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, escape, golang};
 
 use crate::commands::member::list_members;
-use crate::commands::move_leader::leader_failure;
+use crate::commands::move_leader::{no_leader_at, with_reasons};
 use crate::connect::{self, Options};
 use crate::output::say;
 
@@ -16,8 +14,8 @@ use crate::output::say;
 pub static COMMAND: Command = Command {
     usage: "drain <member name or ID>",
     short: "Checks that a member is safe to stop, and moves leadership away from it",
-    long: "Checks that a member is safe to stop, and moves leadership away from it. The other voting members must answer, be up\n\
-           to date and form a majority. Otherwise it changes nothing, prints the reason and exits with 1.\n",
+    long: "Checks that a member is safe to stop, and moves leadership away from it. A majority of the voting members must\n\
+           remain that answer, are up to date and reach each other. Otherwise it changes nothing, prints the reason and exits with 1.\n",
     // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     run: Some(run),
@@ -28,10 +26,9 @@ fn run(call: &Call) -> Result<(), Failure> {
     let [word] = call.args() else { return Err(Failure::bad_args("member drain command needs 1 argument")) };
     connect::block_on(async {
         let options = Options::read(call).await?;
-        let deadline = Instant::now() + options.command_timeout;
         let id = golang::parse_uint(word, 16).ok();
-        let drained = drain(&options.config()?, word, id, deadline).await;
-        let Drained { member, transfer } = drained.map_err(|error| failure(&error))?;
+        let drained = drain(&options.connect().await?, word, id, options.command_timeout).await;
+        let Drained { member, transfer } = drained.map_err(|error| failure(&error, &options))?;
         if let Some((successor, response)) = transfer {
             options.printer.move_leader(member.id, successor, &response)?;
         }
@@ -39,14 +36,17 @@ fn run(call: &Call) -> Result<(), Failure> {
     })
 }
 
-fn failure(error: &DrainError) -> Failure {
+fn failure(error: &DrainError, options: &Options) -> Failure {
     match error {
-        DrainError::Leader(error) => leader_failure(error),
+        DrainError::NoLeader => no_leader_at(options),
         DrainError::Request(error) => hints::failure(error),
         DrainError::NotFound { members, .. } => list_members(Failure::error(error), members),
-        DrainError::Unknown { not_asked, .. } => {
-            not_asked.iter().map(ToString::to_string).fold(Failure::error(error), Failure::hint)
+        DrainError::Unknown { unready, .. }
+        | DrainError::Unsafe { reason: UnsafeToStop::NoQuorum { unready, .. }, .. } => {
+            with_reasons(Failure::error(error), unready)
         }
-        DrainError::Unsafe { .. } | DrainError::NoSuccessor => Failure::error(error),
+        DrainError::Unsafe { .. } | DrainError::SeveralClusters(_) | DrainError::MembersChanged => {
+            Failure::error(error)
+        }
     }
 }

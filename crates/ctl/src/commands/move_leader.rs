@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use dolmen_admin::cluster::leader::{self, LeaderError, best_successor, voter_progress, within};
+use dolmen_admin::cluster::leader::{Unready, successor};
 use dolmen_admin::hints;
 use dolmen_cli::{Call, Command, Failure, Flag};
 use dolmen_client::{Client, Error};
 
 use crate::commands::member::{MEMBER_LOOKUP_TIMEOUT, MemberArg, list_members, with_members};
-use crate::connect::{self, Options};
+use crate::connect::{self, Limit, Link, Options};
 use crate::tool::CLUSTER_MAINTENANCE;
 
 /// The command `move-leader`.
@@ -37,28 +37,37 @@ fn run(call: &Call) -> Result<(), Failure> {
             // An invalid id is reported before any mistake in the flags.
             Err(error) => return Err(target.and_then(|member| member.id.err()).unwrap_or(error)),
         };
+        let Some(member) = target else { return move_to_best(options.link(Limit::Command).await?).await };
         let deadline = Instant::now() + options.command_timeout;
-        let target = match target {
-            Some(member) => Some(match options.connect().await {
-                // A short timeout, so that an invalid argument is reported quickly if no member responds.
-                Ok(client) => {
-                    member.find(&within(&client, deadline.min(Instant::now() + MEMBER_LOOKUP_TIMEOUT))).await?
-                }
-                Err(_) => member.id?,
-            }),
-            None => None,
+        let target = match options.connect().await {
+            // A short timeout, so that an invalid argument is reported quickly if no member responds.
+            Ok(client) => member.find(&within(&client, deadline.min(Instant::now() + MEMBER_LOOKUP_TIMEOUT))).await?,
+            Err(_) => member.id?,
         };
-        let found = leader::find_leader(&options.config()?, deadline, target.is_none()).await;
-        let (leader, leader_id) = found.map_err(|error| leader_failure(&error))?;
-        let target = match target {
-            Some(id) => id,
-            None => choose(&options, deadline, &leader, leader_id).await?,
-        };
+        let (leader, leader_id) = leader_among_endpoints(&options, deadline).await?;
         match within(&leader, deadline).move_leader(target).await {
             Ok(response) => options.printer.move_leader(leader_id, target, &response),
             Err(e) => Err(refused(&leader, &e).await),
         }
     })
+}
+
+/// The client with the time left until `deadline` as limit for its next call, because one limit applies to the whole
+/// command.
+fn within(client: &Client, deadline: Instant) -> Client {
+    client.with_timeout(Some(deadline.saturating_duration_since(Instant::now())))
+}
+
+/// A client of the first endpoint that leads, and its id. As in etcdctl, an endpoint that fails ends the search.
+async fn leader_among_endpoints(options: &Options, deadline: Instant) -> Result<(Client, u64), Failure> {
+    for endpoint in &options.endpoints {
+        let client = Options { endpoints: vec![endpoint.clone()], ..options.clone() }.connect().await?;
+        let status = within(&client, deadline).status().await.map_err(|error| hints::failure(&error))?;
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
+            return Ok((client, status.leader));
+        }
+    }
+    Err(no_leader_at(options))
 }
 
 async fn refused(client: &Client, error: &Error) -> Failure {
@@ -67,22 +76,35 @@ async fn refused(client: &Client, error: &Error) -> Failure {
 }
 
 /// etcdctl's error and exit code for a leader that was not found.
-pub(crate) fn leader_failure(error: &LeaderError) -> Failure {
-    match error {
-        LeaderError::Connect(error) => hints::failure_with(2, error, ""),
-        LeaderError::Request(error) => hints::failure(error),
-        LeaderError::NotFound(_) => Failure::bad_args(error),
+pub(crate) fn no_leader_at(options: &Options) -> Failure {
+    Failure::bad_args(format!("no leader endpoint given at [{}]", options.endpoints.join(" ")))
+}
+
+/// Adds a hint for each voter that cannot be relied on.
+pub(crate) fn with_reasons(failure: Failure, unready: &[(String, Unready)]) -> Failure {
+    let failure = unready.iter().map(|(name, why)| format!("{name}: {why}")).fold(failure, Failure::hint);
+    match unready.iter().any(|(_, why)| matches!(why, Unready::Unknown(_))) {
+        true => failure.hint("give each member's address in --endpoints, or run this command in the cluster's network"),
+        false => failure,
     }
 }
 
-/// The voting member that lags least behind the leader.
-async fn choose(options: &Options, deadline: Instant, leader: &Client, leader_id: u64) -> Result<u64, Failure> {
-    let members = within(leader, deadline).member_list(true).await.map_err(|e| hints::failure(&e))?.members;
-    let limit = deadline.saturating_duration_since(Instant::now());
-    let voters = voter_progress(&options.config()?, &members, leader_id, limit).await;
-    match (best_successor(&voters.progress), voters.not_asked.first()) {
-        (Some(id), _) => Ok(id),
-        (None, Some(error)) => Err(list_members(Failure::error(error), &members)),
-        (None, None) => Err(list_members(Failure::error("no other voting member answers"), &members)),
+/// `--auto`: moves leadership to the voting member that lags least.
+async fn move_to_best(link: Link) -> Result<(), Failure> {
+    let (view, limit) = (link.view().await?, link.options.command_timeout);
+    if let Some(error) = &view.list_error {
+        return Err(hints::failure(error));
+    }
+    let leader = view.leader().and_then(|id| view.member(id)).ok_or_else(|| no_leader_at(&link.options))?;
+    let server = leader.verified().map_err(|absence| {
+        with_reasons(Failure::error("the leader cannot be asked"), &[(leader.name(), Unready::Unknown(absence))])
+    })?;
+    let target = successor(&view, server.id(), limit).await.map_err(|unready| {
+        let members: Vec<_> = view.members.iter().map(|member| member.listed.clone()).collect();
+        list_members(with_reasons(Failure::error("no other voting member answers"), &unready), &members)
+    })?;
+    match server.client.move_leader(target).await {
+        Ok(response) => link.printer.move_leader(server.id(), target, &response),
+        Err(error) => Err(refused(&server.client, &error).await),
     }
 }

@@ -5,7 +5,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use dolmen_admin::cluster::leader::most_caught_up;
+use dolmen_admin::cluster::leader::successor;
+use dolmen_admin::cluster::view::Finder;
 use dolmen_cli::golang;
 use dolmen_client::{Client, discovery};
 use dolmen_proto::etcdserverpb as pb;
@@ -261,18 +262,16 @@ impl<'a> Members<'a> {
             log("Skip moving leader as there is only one member in the cluster");
             return Ok(());
         }
-        let limit = nanoseconds(self.settings.command_timeout);
-        let config =
-            self.options(Vec::new()).config().map_err(|failure| failure.text().unwrap_or_default().to_owned())?;
-        let chosen = most_caught_up(&config, &members, leader, limit).await;
-        let Some(target_id) = chosen else {
-            return Err(format!("coundn't find a follower in the {} member cluster", members.len()));
-        };
-        log(format!("Transferring the leadership from {leader:x} to {target_id:x}"));
         let client = self
             .client_at(endpoint)
             .await
             .map_err(|e| format!("failed to create client for leader endpoint {endpoint}: {e}"))?;
+        let limit = nanoseconds(self.settings.command_timeout);
+        let view = Finder::new(client.clone(), limit).find().await.unwrap_or_default();
+        let Ok(target_id) = successor(&view, leader, limit).await else {
+            return Err(format!("coundn't find a follower in the {} member cluster", members.len()));
+        };
+        log(format!("Transferring the leadership from {leader:x} to {target_id:x}"));
         client.move_leader(target_id).await.map(drop).map_err(|e| e.to_string())
     }
 

@@ -360,6 +360,13 @@ fn advertised_url(cluster: &Cluster, member: &pb::Member, url: &str) -> Verdict 
                 .fix("Name every member in --endpoints, or allow a login at the advertised URLs.")
                 .command(cluster.ctl("doctor").top_level().switch("cluster"))
         }
+        None if cluster.unverified.contains(&member.id) => {
+            Verdict::unknown(format!("The server at {url} was examined as {name}, but may be of another cluster."))
+                .evidence([
+                    "another cluster can have the same ids, and only a request through the log tells them apart",
+                ])
+                .fix("Name every member in --endpoints.")
+        }
         None => Verdict::pass(format!("{name}: {url}")),
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dolmen_admin::metrics::{self, Metrics};
+use dolmen_admin::metrics::Metrics;
 use tokio::time::Instant;
 
-use super::{CALL_TIMEOUT, Session, all};
-use crate::observations::{FailedCalls, Member, Missing, Observed, server_id};
+use super::{Session, all};
+use crate::observations::{FailedCalls, Member, Missing, Observed};
 
 const WINDOW: Duration = Duration::from_secs(3);
 /// The time before doctor's deadline that is set aside for reading the metrics a second time.
@@ -34,10 +34,7 @@ async fn watch(session: &Session, id: u64, url: &str) -> Observed<Vec<FailedCall
     if session.quick {
         return Err(Missing::Failed("not measured in a quick examination".to_owned()));
     }
-    let read = || async {
-        let metrics = session.within(CALL_TIMEOUT, metrics::fetch(session.pages(url), &session.config)).await?;
-        if server_id(&metrics) == Some(id) { Ok(totals(&metrics)) } else { Err(Missing::OtherMember) }
-    };
+    let read = || async { session.own_metrics(id, url).await.map(|metrics| totals(&metrics)) };
     let before = read().await?;
     tokio::time::sleep_until((Instant::now() + WINDOW).min(session.end - MARGIN)).await;
     let after = read().await?;

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dolmen_admin::cluster::view::own_page;
+use dolmen_admin::cluster::view::proof::write_nothing;
 use dolmen_client::{Client, Page, Probe, get_page, text};
 use dolmen_host::Local;
 use dolmen_proto::dolmen::v1;
@@ -10,7 +12,7 @@ use dolmen_types::conditions::{HEALTH_KEY, Kind, Report};
 use tokio::time::Instant;
 
 use super::{CALL_TIMEOUT, Login, QUORUM_TIMEOUT, Session, now};
-use crate::observations::{Clock, Contact, Identity, Member, Missing, Observed, is_from_dolmen, of_member, server_id};
+use crate::observations::{Clock, Contact, Identity, Member, Missing, Observed, is_from_dolmen, of_member};
 
 const MAX_PAGE_BYTES: usize = 1 << 20;
 /// Time limit for a write: longer than a member takes to report a stalled sync.
@@ -57,7 +59,8 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
             return (describe, settings, clock);
         }
         let asked = now();
-        let variables = page("/debug/vars").await;
+        let variables = own_page(id, || page("/debug/vars"), |page| author(&page.body)).await;
+        let variables = variables.and_then(|own| own.ok_or(Missing::OtherMember));
         let clock = variables.as_ref().map_err(Missing::from).and_then(|page| clock_of_page(asked, page));
         (describe, variables.map(|page| command_line(&page.body)).unwrap_or_default(), clock)
     };
@@ -97,12 +100,9 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         quotas,
     );
     if conditions.is_ok() && matches!(write, Ok(()) | Err(Missing::Timeout)) {
-        conditions = conditions_once_synced(&session, &url, write_end).await.or(conditions);
+        conditions = conditions_once_synced(&session, id, &url, write_end).await.or(conditions);
     }
-    let metrics = identity.metrics.and_then(|metrics| match server_id(&metrics) {
-        Some(other) if other != id => Err(Missing::Failed(format!("a proxy returned the metrics of member {other:x}"))),
-        _ => Ok(metrics),
-    });
+    let metrics = identity.metrics;
     Member {
         id,
         name,
@@ -177,29 +177,18 @@ async fn write(session: &Session, client: &Client, identity: &Identity, end: Ins
         return Err(Missing::Failed(text::NO_LEADER.to_owned()));
     }
     let session = Session { end, ..session.clone() };
-    // etcd lists alarms through its log. For a failed revocation, all of its members would log a warning.
-    if identity.metrics.as_ref().is_ok_and(|metrics| !is_from_dolmen(metrics)) {
-        return session.within(WRITE_TIMEOUT, client.alarms()).await.map(drop);
-    }
-    // No lease has the id 0.
-    let revoke = async {
-        client
-            .lease_revoke(0)
-            .await
-            .map(drop)
-            .or_else(|error| if error.is(text::LEASE_NOT_FOUND) { Ok(()) } else { Err(error) })
-    };
-    session.within(WRITE_TIMEOUT, revoke).await
+    let is_dolmen = identity.metrics.as_ref().ok().is_none_or(|metrics| is_from_dolmen(metrics));
+    session.within(WRITE_TIMEOUT, write_nothing(client, is_dolmen)).await
 }
 
 /// Fetches the conditions once the member has synced the test request to its own disk, or at `end`. A quorum can commit
 /// the request before this member syncs it.
-async fn conditions_once_synced(session: &Session, url: &str, end: Instant) -> Observed<Report> {
-    let mut report = session.conditions(url).await?;
+async fn conditions_once_synced(session: &Session, id: u64, url: &str, end: Instant) -> Observed<Report> {
+    let mut report = session.own_conditions(id, url).await?;
     let committed = report.committed;
     while report.synced < committed && report.of(Kind::SyncStalled).next().is_none() && Instant::now() < end {
         tokio::time::sleep(SYNC_INTERVAL).await;
-        report = session.conditions(url).await?;
+        report = session.own_conditions(id, url).await?;
     }
     Ok(report)
 }
@@ -215,6 +204,12 @@ fn clock_of_page(asked: i64, page: &Page) -> Observed<Clock> {
     let parser = jiff::fmt::rfc2822::DateTimeParser::new();
     let date = page.date.as_ref().and_then(|date| parser.parse_timestamp(date).ok()).ok_or(Missing::Unsupported)?;
     Ok(clock(asked, date.as_millisecond(), 1000))
+}
+
+/// The id of the member that has served `/debug/vars`.
+fn author(variables: &[u8]) -> Option<u64> {
+    let variables: serde_json::Value = serde_json::from_slice(variables).ok()?;
+    u64::from_str_radix(variables["raft.status"]["id"].as_str()?, 16).ok()
 }
 
 /// The flags that `/debug/vars` shows. One that is absent may still be set by a variable.

@@ -11,11 +11,14 @@ mod peer_ports;
 mod permissions;
 mod store;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dolmen_admin::cluster::conditions;
-use dolmen_admin::metrics::{self, FetchError};
+use dolmen_admin::cluster::view::proof::{Outcome, Party, prove};
+use dolmen_admin::cluster::view::{all, own_page};
+use dolmen_admin::metrics::{self, FetchError, Metrics};
 use dolmen_cli::redact::strip_user_info;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Cause, Client, Code, Config, probe_with_cause};
@@ -58,6 +61,8 @@ struct Session {
     authorized: Client,
     /// The client for fetching conditions. It keeps the password if the login only timed out.
     reporting: Client,
+    /// By URL. Behind a balancer, only calls on one connection reach the same member.
+    connections: Arc<Mutex<BTreeMap<String, Client>>>,
     login: Login,
     /// Whether advertised URLs get the password or token without being verified.
     trusts_advertised: bool,
@@ -121,7 +126,19 @@ impl Session {
 
     fn client(&self, url: &str) -> Client {
         let allowed = may_log_in(url, &self.config, self.trusts_advertised);
-        if allowed { self.authorized.at(url) } else { self.anonymous.at(url) }
+        let connect = || if allowed { self.authorized.at(url) } else { self.anonymous.at(url) };
+        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        connections.entry(url.to_owned()).or_insert_with(connect).clone()
+    }
+
+    /// The metrics of the member `id`, which may share its URL with others.
+    async fn own_metrics(&self, id: u64, url: &str) -> Observed<Metrics> {
+        self.within(CALL_TIMEOUT, metrics::fetch_own(id, self.pages(url), &self.config)).await
+    }
+
+    /// The conditions of the member `id`, which may share its URL with others.
+    async fn own_conditions(&self, id: u64, url: &str) -> Observed<Report> {
+        own_page(id, || self.conditions(url), |report| Some(report.member_id)).await?.ok_or(Missing::OtherMember)
     }
 
     async fn conditions(&self, url: &str) -> Observed<Report> {
@@ -150,11 +167,20 @@ impl Session {
         let reported = contact.conditions.as_ref().ok().and_then(conditions::member_list);
         if contact.probe.failure.is_none() {
             let (client, user) = (self.client(&contact.url), self.as_user(&contact.conditions));
-            let (status, list, metrics) = tokio::join!(
+            let (status, list, mut metrics) = tokio::join!(
                 user.within(CALL_TIMEOUT, client.status()),
                 user.within(CALL_TIMEOUT, client.member_list(false)),
                 self.within(CALL_TIMEOUT, metrics::fetch(self.pages(&contact.url), &self.config)),
             );
+            let reporter = contact.conditions.as_ref().ok().map(|report| report.member_id).filter(|id| *id != 0);
+            if let Some(id) = status.as_ref().ok().and_then(|it| it.header).map(|it| it.member_id).or(reporter) {
+                if metrics.as_ref().ok().and_then(Metrics::server_id).is_some_and(|other| other != id) {
+                    metrics = self.own_metrics(id, &contact.url).await;
+                }
+                if reporter.is_some_and(|other| other != id) {
+                    contact.conditions = self.own_conditions(id, &contact.url).await;
+                }
+            }
             let list = list.or_else(|missing| reported.ok_or(missing));
             contact.identity = Some(Identity { status, list, metrics: metrics.map(Arc::new) });
         } else if contact.starting().is_some_and(|report| report.member_id != 0) {
@@ -168,7 +194,10 @@ impl Session {
 
 impl From<FetchError> for Missing {
     fn from(error: FetchError) -> Missing {
-        Missing::Failed(format!("no metrics: {error}"))
+        match error {
+            FetchError::OtherMember => Missing::OtherMember,
+            error => Missing::Failed(format!("no metrics: {error}")),
+        }
     }
 }
 
@@ -184,15 +213,6 @@ fn may_log_in(url: &str, config: &Config, trusts_advertised: bool) -> bool {
 
 fn chose_tls(config: &Config) -> bool {
     config.tls.is_some() || config.endpoints.iter().any(|named| is_tls(named))
-}
-
-/// Runs futures as tasks, and returns their results in order. Dropping it cancels them.
-async fn all<T: Send + 'static>(work: Vec<impl Future<Output = T> + Send + 'static>) -> Vec<T> {
-    let numbered = work.into_iter().enumerate().map(|(at, one)| async move { (at, one.await) });
-    let tasks: tokio::task::JoinSet<_> = numbered.collect();
-    let mut done = tasks.join_all().await;
-    done.sort_by_key(|(at, _)| *at);
-    done.into_iter().map(|(_, result)| result).collect()
 }
 
 /// Milliseconds since 1970.
@@ -242,6 +262,7 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         authorized: anonymous.clone(),
         reporting: Client::connect_lazily(Config::clone(&config)).unwrap_or_else(|_| anonymous.clone()),
         anonymous,
+        connections: Arc::default(),
         login: Login::Unused,
         trusts_advertised: options.cluster,
         http_urls: options
@@ -255,8 +276,8 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         end: end - CALL_TIMEOUT,
         skipped: None,
     };
-    let probes = config.endpoints.iter().map(|url| early.clone().probe_endpoint(url.clone())).collect();
-    let (probes, login) = tokio::join!(all(probes), Client::connect(Config::clone(&config)));
+    let probes = config.endpoints.iter().map(|url| early.clone().probe_endpoint(url.clone()));
+    let (probes, login) = tokio::join!(all(probes.collect()), Client::connect(Config::clone(&config)));
     if config.user.is_some() || login.is_err() {
         cluster.login = Some(login.clone().map(drop).map_err(Missing::from));
     }
@@ -281,6 +302,9 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
     }
     cluster.listed = member_list(&cluster);
     cluster.advertised = advertised(&early, &cluster).await;
+    if !options.read_only {
+        disown_other_clusters(&early, &mut cluster).await;
+    }
 
     let session = Session { end, ..early };
     let found = answering(&cluster);
@@ -350,6 +374,33 @@ async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)>
         });
     }
     all(visits).await
+}
+
+/// Discards the answers of servers at advertised URLs that have the ids of a member, but follow another log.
+async fn disown_other_clusters(session: &Session, cluster: &mut Cluster) {
+    let party = |contact: &Contact| {
+        let status = contact.identity.as_ref()?.status.clone().ok()?;
+        Some(Party { client: session.client(&contact.url), status })
+    };
+    let known = of_first_cluster(cluster).filter_map(|contact| Some((party(contact)?, contact.conditions.is_ok())));
+    let Some((known, is_dolmen)) = known.max_by_key(|(it, _)| (it.status.leader != 0, !it.status.is_learner)) else {
+        return;
+    };
+    let cluster_id = cluster.named.iter().find_map(Contact::cluster_id);
+    let alike =
+        cluster.advertised.iter_mut().filter(|(id, it)| it.member_id() == Some(*id) && it.cluster_id() == cluster_id);
+    let (parties, contacts): (Vec<_>, Vec<_>) =
+        alike.filter_map(|(_, contact)| Some((party(contact)?, contact))).unzip();
+    let has_leader: Vec<bool> = parties.iter().map(|party| party.status.leader != 0).collect();
+    let proof = async { Ok::<_, Missing>(prove(&known, is_dolmen, parties).await) };
+    let mut outcomes = session.within(CALL_TIMEOUT, proof).await.unwrap_or_default().into_iter();
+    for (contact, has_leader) in contacts.into_iter().zip(has_leader) {
+        match outcomes.next() {
+            Some(Outcome::Proven) => {}
+            Some(Outcome::OtherCluster) => (contact.identity, contact.conditions) = (None, Err(Missing::OtherMember)),
+            Some(Outcome::Unknown(_)) | None => cluster.unverified.extend(contact.member_id().filter(|_| has_leader)),
+        }
+    }
 }
 
 /// A member's id, the URL at which it responded, and its first responses.

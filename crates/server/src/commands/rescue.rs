@@ -1,6 +1,7 @@
 //! `rescue`: asks the members what to do when a cluster has lost its quorum. With arguments, it is [`directories`].
 
 pub mod directories;
+mod rejoin;
 
 use dolmen_admin::cluster::rescue::{RescueError, SurveyedMember, Verdict, survey};
 use dolmen_admin::hints;
@@ -63,7 +64,8 @@ fn run(call: &Call) -> Result<(), Failure> {
         }
         let text = match options.printer.format() {
             Format::Simple => {
-                columns(&HEADINGS, &asked.iter().map(row).collect::<Vec<_>>()) + &peer_errors(&asked) + &advice(&asked)
+                let table = columns(&HEADINGS, &asked.iter().map(row).collect::<Vec<_>>());
+                table + &absences(&asked) + &peer_errors(&asked) + &advice(&asked)
             }
             Format::Json => json::list(asked.iter().map(object)) + "\n",
             _ => return Err(options.printer.unsupported()),
@@ -78,8 +80,9 @@ fn revision(status: &pb::StatusResponse) -> i64 {
     status.header.as_ref().map_or(0, |header| header.revision)
 }
 
-fn row(SurveyedMember { member, status, .. }: &SurveyedMember) -> Vec<String> {
+fn row(SurveyedMember { member, status, is_heard, .. }: &SurveyedMember) -> Vec<String> {
     match status {
+        None if *is_heard => vec![member.name.clone(), "runs, but was not reached".to_owned()],
         None => vec![member.name.clone(), "does not answer".to_owned()],
         Some(status) => {
             let numbers = [status.raft_term.to_string(), status.raft_index.to_string(), revision(status).to_string()];
@@ -89,10 +92,14 @@ fn row(SurveyedMember { member, status, .. }: &SurveyedMember) -> Vec<String> {
 }
 
 fn object(asked: &SurveyedMember) -> String {
-    let SurveyedMember { member, status, report } = asked;
+    let SurveyedMember { member, status, report, absence, is_heard, is_unverified } = asked;
     let object = Object::new().text("member", &member.name).text("member_id", &hex_id(member.id));
     let object = object.boolean("answers", status.is_some());
-    let Some(status) = status else { return object.end() };
+    let Some(status) = status else {
+        let error = absence.as_ref().map(ToString::to_string).unwrap_or_default();
+        return object.boolean("connected", *is_heard).text("error", &error).end();
+    };
+    let object = object.boolean("verified", !is_unverified);
     let object = object.uint("raft_term", status.raft_term).uint("raft_index", status.raft_index);
     let object = object.int("revision", revision(status)).text("leader", &hex_id(status.leader));
     let conditions = serde_json::json!(report.as_ref().map(|report| &report.conditions));
@@ -100,6 +107,14 @@ fn object(asked: &SurveyedMember) -> String {
         .boolean("sync_stalled", asked.condition(Kind::SyncStalled).is_some())
         .raw("conditions", &conditions.to_string())
         .end()
+}
+
+/// A line for each member that was not reached, with the reason.
+fn absences(asked: &[SurveyedMember]) -> String {
+    let line = |asked: &SurveyedMember| {
+        Some(format!("{} was not reached: {}\n", escape::name(&asked.member.name), asked.absence.as_ref()?))
+    };
+    asked.iter().filter_map(line).collect()
 }
 
 /// A line for each member that another one cannot connect to.
@@ -119,14 +134,24 @@ const CONFIRM: &str = "Before a rescue, confirm on their machines that the other
 fn failure(error: RescueError) -> Failure {
     match &error {
         RescueError::Request(error) => hints::failure(error),
+        RescueError::Refused(absence) => hints::advise(Failure::error(&error), &absence.error),
         RescueError::LoginUnavailable(cause) => hints::advise(Failure::error(&error), cause).hint(
             "if the quorum is permanently lost, stop the remaining members and run `dolmen rescue DATA-DIR...`, which needs no login",
         ),
     }
 }
 
+const UNVERIFIED: &str = "The members at the endpoints have no leader. What follows rests on servers at advertised URLs, which cannot be\n\
+                          verified to be of this cluster. To be sure, name those members in --endpoints.\n";
+
 fn advice(asked: &[SurveyedMember]) -> String {
-    let verdict = Verdict::of(asked);
+    match Verdict::of(asked) {
+        Verdict::UnverifiedLeader(id) => UNVERIFIED.to_owned() + &advice_for(asked, Verdict::HasLeader(id)),
+        verdict => advice_for(asked, verdict),
+    }
+}
+
+fn advice_for(asked: &[SurveyedMember], verdict: Verdict<'_>) -> String {
     if let Verdict::HasLeader(id) = verdict {
         let leader = asked.iter().find(|asked| asked.member.id == id);
         let name = leader.map_or_else(|| hex_id(id), |leader| escape::name(&leader.member.name));
@@ -207,7 +232,7 @@ mod tests {
         let text = advice(&[1, 2].map(|id| SurveyedMember {
             member: pb::Member { id, name: format!("m{id}"), ..Default::default() },
             status: Some(pb::StatusResponse { errors: errors.clone(), ..Default::default() }),
-            report: None,
+            ..SurveyedMember::default()
         }));
         assert!(
             text.contains("Do not stop m1, m2") && text.contains("snapshot save") && !text.contains("DATA-DIR"),
@@ -220,7 +245,7 @@ mod tests {
         let member = |id, status| SurveyedMember {
             member: pb::Member { id, name: format!("m{id}"), ..Default::default() },
             status,
-            report: None,
+            ..SurveyedMember::default()
         };
         let errors = vec![dolmen_types::conditions::SYNC_STALLED.to_owned()];
         let survivor = member(2, Some(pb::StatusResponse { errors, ..Default::default() }));

@@ -1,16 +1,16 @@
 //! `space`: shows the space used by the stores of members, and how full their quotas are.
 
+use dolmen_admin::cluster::view::{Member, all, cause, is_same_address, own_answer};
 use dolmen_admin::hints;
 use dolmen_cli::humanize::{count, size};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::{Call, Command, Failure, Flag, escape, note, table};
-use dolmen_client::{Code, Error};
-use dolmen_ctl::commands::endpoint::endpoints;
+use dolmen_client::{Client, Code, Error};
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::past;
 use dolmen_proto::dolmen::v1::{Scrub, UsageRequest, UsageResponse};
 
-use crate::connect::{self, Limit};
+use crate::connect::{self, Limit, Link};
 
 /// The command `space`.
 pub static COMMAND: Command = Command {
@@ -45,20 +45,21 @@ const HEADINGS: [&str; 12] = [
 fn run(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::Command, async |link| {
         let (mut found, mut failed) = (Vec::new(), None);
-        let endpoints = endpoints(call, &link.options).await?;
-        let is_single = endpoints.len() == 1;
-        for endpoint in endpoints {
-            let client = link.client.at(&endpoint);
-            match client.space_usage(UsageRequest::default()).await {
-                Ok(usage) => found.push((endpoint, usage)),
+        let targets = if call.boolean("cluster") { members(&link).await? } else { endpoints(&link) };
+        let urls: Vec<String> = targets.iter().map(|target| target.endpoint.clone()).collect();
+        for (endpoint, name, usage) in all(targets.into_iter().map(Target::ask).collect()).await {
+            let label = member_label(&endpoint, &name, &urls);
+            match usage {
+                Ok(usage) => found.push(Row { endpoint, label, usage }),
                 Err(error) if error.code() == Code::Unimplemented => {
-                    if !is_single {
-                        note(format!("Failed to get the space of endpoint {endpoint} (it is not a Dolmen server)"));
+                    if urls.len() > 1 {
+                        note(format!("Failed to get the space of endpoint {label} (it is not a Dolmen server)"));
                     }
                     failed = Some(error);
                 }
                 Err(error) => {
-                    note(format!("Failed to get the space of endpoint {endpoint} ({error})"));
+                    let why = if call.boolean("cluster") { cause(&error) } else { error.to_string() };
+                    note(format!("Failed to get the space of endpoint {label} ({why})"));
                     failed = Some(error);
                 }
             }
@@ -71,12 +72,71 @@ fn run(call: &Call) -> Result<(), Failure> {
         let text = match link.printer.format() {
             Format::Simple => columns(&HEADINGS, &rows(&found)),
             Format::Table => table::draw(&HEADINGS, &rows(&found)),
-            Format::Json => json::list(found.iter().map(|(endpoint, usage)| object(endpoint, usage).end())) + "\n",
+            Format::Json => json::list(found.iter().map(|row| object(&row.endpoint, &row.usage).end())) + "\n",
             Format::Fields | Format::Protobuf => return Err(link.printer.unsupported()),
         };
         write_stdout(text.as_bytes())?;
         failed.map_or(Ok(()), |error| Err(refused(&error)))
     })
+}
+
+/// A server to ask.
+struct Target {
+    endpoint: String,
+    /// Empty for whichever member answers at the endpoint.
+    name: String,
+    /// With the id of the member, if that is known.
+    client: Result<(Client, Option<u64>), Error>,
+}
+
+impl Target {
+    async fn ask(self) -> (String, String, Result<UsageResponse, Error>) {
+        let usage = async {
+            let (client, id) = self.client?;
+            let usage = client.space_usage(UsageRequest::default()).await?;
+            id.map_or(Ok(()), |id| own_answer(id, usage.header)).map(|()| usage)
+        };
+        (self.endpoint, self.name, usage.await)
+    }
+}
+
+fn endpoints(link: &Link) -> Vec<Target> {
+    let target =
+        |url: &String| Target { endpoint: url.clone(), name: String::new(), client: Ok((link.client.at(url), None)) };
+    link.options.endpoints.iter().map(target).collect()
+}
+
+/// The members that serve clients, each under its advertised URL if it was reached at that address.
+async fn members(link: &Link) -> Result<Vec<Target>, Failure> {
+    let view = link.view().await?;
+    if let Some(error) = &view.list_error {
+        return Err(hints::failure_with(1, error, "cannot list the members"));
+    }
+    let target = |member: &Member| {
+        let (url, client) = match &member.server {
+            Ok(server) => (&server.endpoint, Ok((server.client.clone(), Some(server.id())))),
+            Err(absence) => (&absence.url, Err(absence.error.clone())),
+        };
+        if let (Ok(_), Err(doubt)) = (&member.server, member.verified()) {
+            note(format!("({}: {doubt})", member.name()));
+        }
+        let advertised = member.listed.client_ur_ls.iter().find(|own| is_same_address(own, url));
+        Target { endpoint: advertised.unwrap_or(url).clone(), name: member.name(), client }
+    };
+    Ok(view.members.iter().map(target).filter(|target| !target.endpoint.is_empty()).collect())
+}
+
+/// How to print a member's endpoint: with its name, if the endpoint is among `all` more than once.
+pub(super) fn member_label(endpoint: &str, name: &str, all: &[String]) -> String {
+    let is_shared = !name.is_empty() && all.iter().filter(|other| is_same_address(other, endpoint)).count() > 1;
+    escape::line(if is_shared { format!("{endpoint} ({name})") } else { endpoint.to_owned() })
+}
+
+/// The usage of one member.
+struct Row {
+    endpoint: String,
+    label: String,
+    usage: UsageResponse,
 }
 
 /// The error for a failed request about space.
@@ -89,8 +149,8 @@ pub(super) fn refused(error: &Error) -> Failure {
     }
 }
 
-fn rows(found: &[(String, UsageResponse)]) -> Vec<Vec<String>> {
-    let row = |(endpoint, usage): &(String, UsageResponse)| {
+fn rows(found: &[Row]) -> Vec<Vec<String>> {
+    let row = |Row { label, usage, .. }: &Row| {
         let quota = match usage.quota_bytes {
             ..=0 => "none".to_owned(),
             quota => format!("{}, {} % full", size(quota), usage.live_bytes.saturating_mul(100) / quota),
@@ -101,7 +161,7 @@ fn rows(found: &[(String, UsageResponse)]) -> Vec<Vec<String>> {
             Some(Scrub { percent, finished }) => format!("{percent} %, finished {}", past::shown(*finished)),
         };
         vec![
-            endpoint.clone(),
+            label.clone(),
             usage.keys.to_string(),
             size(usage.disk_bytes),
             size(usage.live_bytes - usage.superseded_bytes),
@@ -151,6 +211,7 @@ fn object(endpoint: &str, usage: &UsageResponse) -> Object {
         .int("full_in_seconds", usage.full_in)
         .int("damaged_records", usage.damaged_records)
         .raw("scrub", &scrub)
+        .raw("member_id", &usage.header.unwrap_or_default().member_id.to_string())
 }
 
 /// Formats columns for people, with headings in capitals and cells escaped. All columns except the last are padded.
@@ -190,7 +251,8 @@ mod tests {
             ..UsageResponse::default()
         };
         let unlimited = UsageResponse { quota_bytes: -1, full_in: 0, scrub: None, damaged_records: 2, ..usage.clone() };
-        let shown = columns(&HEADINGS, &rows(&[("a:1".into(), usage.clone()), ("b:22".into(), unlimited)]));
+        let row = |(endpoint, usage): (&str, _)| Row { endpoint: endpoint.into(), label: endpoint.into(), usage };
+        let shown = columns(&HEADINGS, &rows(&[("a:1", usage.clone()), ("b:22", unlimited)].map(row)));
         let wanted = "\
 ENDPOINT  KEYS  ON DISK  LIVE    SUPERSEDED  HISTORY  GARBAGE  LOG    QUOTA              FULL IN  DAMAGED  SCRUB
 a:1       7     3.1 MB   1.5 MB  500 kB      1.0 MB   100 kB   64 MB  8.0 MB, 25 % full  41 days  0        37 %, not finished yet
@@ -201,6 +263,9 @@ b:22      7     3.1 MB   1.5 MB  500 kB      1.0 MB   100 kB   64 MB  none      
             r#"{"endpoint":"a:1","keys":7,"disk_bytes":3100000,"live_bytes":1500000,"superseded_bytes":500000,"#;
         let shown = object("a:1", &usage).end();
         assert!(shown.starts_with(wanted), "{shown}");
-        assert!(shown.ends_with(r#""damaged_records":0,"scrub":{"percent":37,"finished_unix_millis":0}}"#), "{shown}");
+        assert!(
+            shown.ends_with(r#""damaged_records":0,"scrub":{"percent":37,"finished_unix_millis":0},"member_id":0}"#),
+            "{shown}"
+        );
     }
 }

@@ -1,6 +1,5 @@
 //! `top`: shows which keys use the most space, and which are written most.
 
-use dolmen_admin::browse::members::Finder;
 use dolmen_admin::browse::usage::{has_kubernetes, rate};
 use dolmen_admin::browse::watchers;
 use dolmen_admin::hints;
@@ -55,14 +54,18 @@ fn run(call: &Call) -> Result<(), Failure> {
         }
         let request = UsageRequest { by: by as i32, depth };
         let mut usage = link.client.space_usage(request).await.map_err(|error| refused(&error))?;
-        match Finder::new(link.client.clone(), &link.options.config()?).find().await {
-            Ok(members) => match watchers::add_other_members(&mut usage, request, &members, link.limit).await {
+        let view = link.view().await.and_then(|view| match &view.list_error {
+            Some(error) => Err(hints::failure(error)),
+            None => Ok(view),
+        });
+        match view {
+            Ok(view) => match watchers::add_other_members(&mut usage, request, &view, link.limit).await {
                 0 => {}
                 uncounted => note(format!(
                     "(watchers are not counted on {uncounted} of the members: they did not respond, or run etcd)"
                 )),
             },
-            Err(error) => note(format!("(watchers are counted on one member only: {error})")),
+            Err(why) => note(format!("(watchers are counted on one member only: {})", why.text().unwrap_or_default())),
         }
         usage.groups.truncate(limit);
         let text = match link.printer.format() {

@@ -57,12 +57,12 @@ fn commands_do_not_log_in_at_advertised_urls_without_tls() {
     with_tls(first, "restore points").ok();
     with_tls(first, "history status").exits(1).names(REASON).names(&url(1)).names(&url(2)).omits(&url(0));
     with_tls(first, "history purge key").exits(3).names(REASON);
-    for line in ["space --cluster", "ctl member drain m2", "ctl move-leader"] {
+    for line in ["space --cluster", "ctl member drain m2", "ctl move-leader --auto"] {
         for member in members.chunks(1) {
             with_tls(member, line).exits(1).names(REASON);
         }
     }
-    for line in ["history status", "ctl member drain m2", "ctl move-leader"] {
+    for line in ["history status", "ctl member drain m2", "ctl move-leader --auto"] {
         with_tls(&members, line).ok().omits(REASON);
     }
     for listener in advertised {

@@ -2,6 +2,7 @@
 
 mod now;
 
+use dolmen_admin::cluster::view::{all, cause};
 use dolmen_admin::hints;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::shell::Suggestion;
@@ -123,9 +124,18 @@ fn line(base: &BackupBase) -> String {
 fn status(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::Command, async |link| {
         let (mut lines, mut objects, mut well) = (String::new(), Vec::new(), true);
-        for endpoint in &link.options.endpoints {
-            let client = link.client.at(endpoint);
-            let answer = client.backup_status(BackupStatusRequest {}).await.map_err(|error| refused(&error))?;
+        let clients = link.options.endpoints.iter().map(|endpoint| link.client.at(endpoint));
+        let answers =
+            all(clients.map(|client| async move { client.backup_status(BackupStatusRequest {}).await }).collect())
+                .await;
+        let failure = answers.iter().find_map(|answer| answer.as_ref().err()).map(refused);
+        if answers.iter().all(Result::is_err) {
+            return failure.map_or(Ok(()), Err);
+        }
+        for (endpoint, answer) in link.options.endpoints.iter().zip(answers) {
+            let failed =
+                |error: &_| note(format!("Failed to get the backups of endpoint {endpoint} ({})", cause(error)));
+            let Ok(answer) = answer.inspect_err(failed) else { continue };
             for repository in &answer.repositories {
                 let archived = repository.archive.as_ref().is_none_or(|archive| archive.error.is_empty());
                 well &= archived
@@ -139,7 +149,7 @@ fn status(call: &Call) -> Result<(), Failure> {
             }
         }
         show(&link, || lines, || Object::new().list("repositories", objects))?;
-        if well { Ok(()) } else { Err(Failure::silent(3)) }
+        failure.or_else(|| (!well).then(|| Failure::silent(3))).map_or(Ok(()), Err)
     })
 }
 

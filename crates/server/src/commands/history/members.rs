@@ -1,8 +1,9 @@
 //! `history status` and `history purge`: show the history kept by each member, and remove keys from all of them.
 
 use bytes::Bytes;
+use dolmen_admin::cluster::view::{cause, is_same_address};
 use dolmen_admin::history::beginning;
-use dolmen_admin::history::sources::HistorySource;
+use dolmen_admin::history::sources::{HistorySource, history_sources};
 use dolmen_admin::shadow::membership::is_at_shadow;
 use dolmen_cli::humanize::{self, size};
 use dolmen_cli::json::{self, Object};
@@ -15,7 +16,7 @@ use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::past;
 use dolmen_undo::purge::Superseded;
 
-use crate::commands::space::columns;
+use crate::commands::space::{columns, member_label};
 use crate::commands::undo::errors as undo_errors;
 use crate::connect::{self, Limit, Link};
 
@@ -37,18 +38,34 @@ const HEADINGS: [&str; 6] = ["endpoint", "since revision", "since", "now", "hist
 fn status(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::Command, async |link| {
         let (mut found, mut failed, mut learner) = (Vec::new(), None, None);
-        for HistorySource { endpoint, coverage, .. } in past::history_sources(&link).await? {
-            match coverage {
-                Ok(coverage) => found.push((endpoint, coverage)),
+        let view = link.view().await?;
+        let mut sources = history_sources(&view, link.options.command_timeout).await;
+        // A member without a URL is a shadow, or has not started.
+        sources.retain(|source| !source.endpoint.is_empty());
+        let urls: Vec<String> = sources.iter().map(|source| source.endpoint.clone()).collect();
+        let others = view.failed_endpoints.iter().filter(|it| !urls.iter().any(|url| is_same_address(url, &it.url)));
+        let others = others.map(|it| HistorySource {
+            endpoint: it.url.clone(),
+            name: String::new(),
+            answer: Err(it.error.clone()),
+        });
+        for HistorySource { endpoint, name, answer } in sources.into_iter().chain(others) {
+            let label = member_label(&endpoint, &name, &urls);
+            match answer {
+                Ok((_, coverage)) => found.push(Row { endpoint, label, coverage }),
                 Err(error) if error.is(text::NOT_SUPPORTED_FOR_LEARNER) => {
-                    note(format!("({endpoint} is a learner, which shows its history once it is promoted)"));
+                    note(format!("({label} is a learner, which shows its history once it is promoted)"));
                     learner = Some(error);
                 }
                 Err(error) => {
-                    note(format!("Failed to get the history of endpoint {endpoint} ({error})"));
+                    note(format!("Failed to get the history of endpoint {label} ({})", cause(&error)));
                     failed = Some(error);
                 }
             }
+        }
+        if let Some(error) = view.list_error {
+            note(format!("Failed to list the members ({error})"));
+            failed = Some(error);
         }
         if found.is_empty()
             && let Some(error) = failed.as_ref().or(learner.as_ref())
@@ -58,9 +75,7 @@ fn status(call: &Call) -> Result<(), Failure> {
         let text = match link.printer.format() {
             Format::Simple => columns(&HEADINGS, &rows(&found)),
             Format::Table => table::draw(&HEADINGS, &rows(&found)),
-            Format::Json => {
-                json::list(found.iter().map(|(endpoint, coverage)| object(endpoint, coverage).end())) + "\n"
-            }
+            Format::Json => json::list(found.iter().map(|row| object(&row.endpoint, &row.coverage).end())) + "\n",
             Format::Fields | Format::Protobuf => return Err(link.printer.unsupported()),
         };
         write_stdout(text.as_bytes())?;
@@ -68,12 +83,19 @@ fn status(call: &Call) -> Result<(), Failure> {
     })
 }
 
-fn rows(found: &[(String, CoverageResponse)]) -> Vec<Vec<String>> {
-    let row = |(endpoint, coverage): &(String, CoverageResponse)| {
+/// The history of one member.
+struct Row {
+    endpoint: String,
+    label: String,
+    coverage: CoverageResponse,
+}
+
+fn rows(found: &[Row]) -> Vec<Vec<String>> {
+    let row = |Row { label, coverage, .. }: &Row| {
         let (first, last) = (beginning(coverage), coverage.last.unwrap_or_default());
         let (since, complete) = (past::shown(first.time), coverage.first.unwrap_or_default());
         vec![
-            endpoint.clone(),
+            label.clone(),
             first.revision.to_string(),
             if since.is_empty() { "unknown".to_owned() } else { since },
             last.revision.to_string(),
@@ -115,6 +137,14 @@ pub static PURGE: Command = Command {
 /// Maximum number of keys listed individually.
 const MAX_LISTED: usize = 20;
 
+/// Whether a member has purged.
+struct Confirmation {
+    endpoint: String,
+    name: String,
+    /// Why it is not known to have done so.
+    why: Option<String>,
+}
+
 fn purge(call: &Call) -> Result<(), Failure> {
     if call.args().len() != 1 {
         return Err(Failure::bad_args("history purge command needs one argument as key"));
@@ -139,38 +169,43 @@ fn purge(call: &Call) -> Result<(), Failure> {
             return write_stdout(shown(&superseded, &link, &[]).as_bytes());
         }
         superseded.purge(&link.client, &keys).await.map_err(undo_errors::failure)?;
-        let sources = past::history_sources(&link).await?;
+        let (view, timeout) = (link.view().await?, link.options.command_timeout);
+        let sources = history_sources(&view, timeout).await;
         let bar = Bar::count("members", Some(sources.len() as u64));
         let mut members = Vec::new();
-        for source in sources {
-            let endpoint = source.endpoint.clone();
-            let why = match superseded.wait(source, &keys, link.options.command_timeout).await {
+        for HistorySource { endpoint, name, answer } in sources {
+            let why = match async { superseded.wait(answer?, &keys, timeout).await }.await {
                 Ok(true) => None,
                 Ok(false) => {
                     Some("its version does not support purging; upgrade the member, and purge again".to_owned())
                 }
                 Err(error) => Some(unconfirmed(&error)),
             };
-            members.push((endpoint, why));
+            members.push(Confirmation { endpoint, name, why });
             bar.add(1);
         }
         bar.finish();
         write_stdout(shown(&superseded, &link, &members).as_bytes())?;
-        for (endpoint, why) in members.iter().filter_map(|(endpoint, why)| Some((endpoint, why.as_ref()?))) {
-            note(format!("{endpoint} has not confirmed the purge: {why}"));
+        for Confirmation { endpoint, name, why } in &members {
+            let place = if endpoint.is_empty() { String::new() } else { format!(" at {}", escape::line(endpoint)) };
+            why.iter().for_each(|why| note(format!("{name}{place} has not confirmed the purge: {why}")));
         }
-        if members.iter().all(|(_, why)| why.is_none()) { Ok(()) } else { Err(Failure::silent(3)) }
+        if let Some(error) = &view.list_error {
+            note(format!("Other members have not confirmed the purge, because they cannot be listed: {error}"));
+        }
+        let is_confirmed = view.list_error.is_none() && members.iter().all(|member| member.why.is_none());
+        if is_confirmed { Ok(()) } else { Err(Failure::silent(3)) }
     })
 }
 
-fn shown(superseded: &Superseded, link: &Link, members: &[(String, Option<String>)]) -> String {
+fn shown(superseded: &Superseded, link: &Link, members: &[Confirmation]) -> String {
     let (values, bytes) = superseded.keys.values().fold((0, 0), |sum, key| (sum.0 + key.0, sum.1 + key.1));
     if link.printer.format() == Format::Json {
         let key = |(key, (values, bytes)): (&Bytes, &(u64, u64))| {
             Object::new().bytes("key", key).uint("values", *values).uint("bytes", *bytes).end()
         };
-        let member = |(endpoint, why): &(String, Option<String>)| {
-            Object::new().text("endpoint", endpoint).boolean("forgotten", why.is_none()).end()
+        let member = |Confirmation { endpoint, name, why }: &Confirmation| {
+            Object::new().text("endpoint", endpoint).boolean("forgotten", why.is_none()).text("member", name).end()
         };
         let object =
             Object::new().uint("values", values).uint("bytes", bytes).list("keys", superseded.keys.iter().map(key));
@@ -188,7 +223,7 @@ fn shown(superseded: &Superseded, link: &Link, members: &[(String, Option<String
     if superseded.keys.len() > MAX_LISTED {
         out.push_str(&format!("  and {} more\n", superseded.keys.len() - MAX_LISTED));
     }
-    let done = members.iter().filter(|(_, why)| why.is_none()).count();
+    let done = members.iter().filter(|member| member.why.is_none()).count();
     let (values, keys) = (counted(values, "value"), counted(superseded.keys.len() as u64, "key"));
     let (bytes, all) = (humanize::bytes(bytes), counted(members.len() as u64, "member"));
     out + &format!("Forgotten: {values} of {keys}, {bytes}, by {done} of {all}.\n")
@@ -204,7 +239,9 @@ fn unconfirmed(error: &Error) -> String {
             "it is etcd and keeps no history; run `etcdctl defrag` on it to remove compacted values from its file"
                 .to_owned()
         }
-        Code::Unavailable | Code::DeadlineExceeded => format!("{error}; the member purges these keys when it is back"),
+        Code::Unavailable | Code::DeadlineExceeded => {
+            format!("{}; the member purges these keys when it is back", cause(error))
+        }
         _ => error.to_string(),
     }
 }
@@ -231,14 +268,15 @@ mod tests {
             ..CoverageResponse::default()
         };
         let thinned = CoverageResponse { thinned_from: Some(Moment { revision: 5, time: 0 }), ..coverage(9_662_972) };
-        let found = [("a:1".to_owned(), coverage(1)), ("b:22".to_owned(), thinned)];
+        let row = |(endpoint, coverage): (&str, _)| Row { endpoint: endpoint.into(), label: endpoint.into(), coverage };
+        let found = [("a:1", coverage(1)), ("b:22", thinned)].map(row);
         let wanted = "\
 ENDPOINT  SINCE REVISION  SINCE    NOW      HISTORY  EVERY VERSION SINCE
 a:1       1               unknown  9670131  2.1 GB   rev:1
 b:22      5               unknown  9670131  2.1 GB   rev:9662972
 ";
         assert_eq!(columns(&HEADINGS, &rows(&found)), wanted);
-        let json = object("a:1", &found[0].1).end();
+        let json = object("a:1", &found[0].coverage).end();
         assert!(json.contains(r#""first_revision":1,"revision":9670131,"history_bytes":2100000000"#), "{json}");
     }
 }

@@ -12,12 +12,12 @@ use dolmen_cli::shell::Suggestion;
 use dolmen_cli::{Args, Call, Command, Failure, escape, humanize, moment, print, table};
 use dolmen_datadir::{Counters, Survivor, survivor};
 use dolmen_env::RealDisk;
-use dolmen_host::address;
 use dolmen_types::hex_id;
 use dolmen_utl::commands::datadir::with_causes;
 use dolmen_utl::printer::Format;
 use jiff::ZonedDateTime;
 
+use super::rejoin;
 use crate::commands::backup::repository::{open_at, unsupported, warn};
 
 /// `rescue`
@@ -226,10 +226,6 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], first: i64, ap
             "{url} holds {more} more than any of these members. To keep them, restore a new cluster instead: `{restore} ...`, with the flags of each member"
         ));
     }
-    let (own, mut others): (Vec<_>, Vec<_>) = best.members.iter().partition(|member| member.id == best.member_id);
-    // Learners may be read replicas, so they are not promoted. They are added last, because they keep counting towards
-    // the limit on learners.
-    others.sort_by_key(|member| member.is_learner);
     if !applied {
         lines.push(format!("{name} ({dir}) has the most recent data, and can become a single-member cluster. Writes that only the lost members had will be lost."));
         lines.push("Nothing was changed. To rescue this member, run the same command with --apply.".to_owned());
@@ -243,36 +239,8 @@ fn next_steps(call: &Call, best: &Survivor, archives: &[Archive], first: i64, ap
          clients need a restart."
             .to_owned(),
     );
-    if !others.is_empty() {
-        lines.push(
-            "Then add the other members again, one at a time. For each, delete its data directory and run this on its machine; if the cluster has users, add --user:".to_owned(),
-        );
-    }
-    let endpoints = own.iter().map(|member| member.client_urls.join(",")).collect::<String>();
-    // The commands run on each member's own machine, which has its own TLS files.
-    let uses_tls = endpoints.split(',').any(|url| address::is_tls(url) == Some(true));
-    let ctl = |command| {
-        let command = Suggestion::elsewhere(command);
-        if uses_tls { command.switch("local") } else { command }
-    };
-    let mut cluster: Vec<String> = named(own.into_iter(), &name);
-    for (at, member) in others.iter().enumerate() {
-        let name = if member.name.is_empty() { format!("NAME{}", at + 1) } else { member.name.clone() };
-        cluster.extend(named([*member].into_iter(), &name));
-        let add = ctl("dolmen ctl member add").arg(&name).switch("learner");
-        let add = add.flag("peer-urls", &member.peer_urls.join(",")).flag("endpoints", &endpoints);
-        let start = Suggestion::elsewhere("dolmen").flag("name", &name).flag("initial-cluster-state", "existing");
-        let start = start.flag("initial-cluster", &cluster.join(","));
-        let promote = ctl("dolmen ctl member promote").arg(&name).flag("endpoints", &endpoints);
-        lines.extend([format!("  {add}"), format!("  {start} ...")]);
-        lines.extend((!member.is_learner).then(|| format!("  {promote}")));
-    }
+    lines.extend(rejoin::steps(best));
     lines
-}
-
-/// Formats members as entries of `--initial-cluster`.
-fn named<'a>(members: impl Iterator<Item = &'a dolmen_datadir::Member>, name: &str) -> Vec<String> {
-    members.flat_map(|member| member.peer_urls.iter().map(|url| format!("{name}={url}"))).collect()
 }
 
 fn object(best: &Survivor, survivors: &[Survivor], archives: &[Archive], applied: bool) -> Object {

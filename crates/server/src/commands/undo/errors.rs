@@ -84,7 +84,7 @@ pub fn failure(error: UndoError) -> Failure {
         | UndoError::NoEndpoint
         | UndoError::NoDeletion(_)
         | UndoError::NoSuchName(_)
-        | UndoError::Task(_)
+        | UndoError::SeveralClusters(_)
         | UndoError::UnknownVersion { .. }
         | UndoError::NothingWritten(_)
         | UndoError::SavedKeysMissing => Failure::error(&error),

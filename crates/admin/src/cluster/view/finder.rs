@@ -1,0 +1,409 @@
+//! Looks for the members: at the named endpoints, then at the advertised URLs, and last through more connections to
+//! endpoints that may be balancers. Within each step, all URLs are asked at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dolmen_client::{Client, Code, Error, pb, text};
+use dolmen_types::conditions::Report;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::proof::{Outcome, Party, prove};
+use super::visit::{Visit, visit};
+use super::{Absence, Limits, Member, Server, SeveralClusters, View, all, is_same_address, own_page};
+use crate::browse::samples;
+use crate::cluster::conditions;
+use crate::metrics::{self, Metrics};
+use crate::shadow::membership::is_shadow;
+
+/// The most advertised URLs that are tried. Members beyond it are reported as not asked.
+const MAX_ADVERTISED: usize = 64;
+/// A possible balancer gets two connections for each member at once, up to this many.
+const MAX_WAVE: usize = 32;
+/// How many such waves a balancer gets while a member is missing.
+const MAX_WAVES: usize = 3;
+/// The least time between two searches behind a balancer, for a caller that polls.
+const WAVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The least time before a server of another cluster gets a new chance. Each one adds entries to the log.
+const REFUTATION_AGE: Duration = Duration::from_secs(60);
+/// The pause before the named endpoints are tried again if none accepts a connection.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const OTHER_CLUSTER: &str = "a server of another cluster answers there";
+
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Asked {
+    Nobody,
+    Endpoints,
+    Everyone,
+}
+
+/// Makes views of the cluster at a client's endpoints, and remembers the last one.
+pub struct Finder {
+    client: Client,
+    limits: Limits,
+    skips_plain_urls: bool,
+    asked: Asked,
+    cluster_id: u64,
+    listed: Vec<pb::Member>,
+    found: Found,
+    /// The servers of the previous view, whose connections and proofs are used again.
+    earlier: Vec<Server>,
+    last_waves: Option<Instant>,
+    /// The URLs and ids of servers that were found to be of another cluster, and when.
+    refuted: BTreeMap<(String, u64), Instant>,
+}
+
+/// The answers for one view.
+#[derive(Default)]
+struct Found {
+    servers: BTreeMap<u64, Server>,
+    lists: BTreeMap<u64, Result<Vec<pb::Member>, Error>>,
+    /// Each with its URL.
+    reports: BTreeMap<u64, (String, Report)>,
+    /// The members that answered at named endpoints.
+    named: BTreeSet<u64>,
+    /// The members that answered at each URL that was tried.
+    seen: BTreeMap<String, BTreeSet<u64>>,
+    failures: BTreeMap<String, Absence>,
+    /// The named endpoints, with the ids of their clusters.
+    clusters: Vec<(String, u64)>,
+    heard: BTreeSet<u64>,
+}
+
+impl Found {
+    /// Discards the answers of a server that has the id of a member, but is of another cluster.
+    fn disown(&mut self, url: &str, id: u64) {
+        self.servers.retain(|_, server| (server.endpoint.as_str(), server.id()) != (url, id));
+        self.reports.retain(|_, (from, _)| from != url);
+        self.seen.remove(url);
+        self.failures.insert(url.to_owned(), Absence::new(url, OTHER_CLUSTER));
+    }
+}
+
+impl Finder {
+    /// `timeout` limits each call. Connecting is limited by the client's dial timeout.
+    pub fn new(client: Client, timeout: Duration) -> Self {
+        let dial = Some(client.config().dial_timeout).filter(|limit| !limit.is_zero()).unwrap_or(timeout);
+        Self {
+            client,
+            limits: Limits { dial, call: timeout },
+            skips_plain_urls: false,
+            asked: Asked::Nobody,
+            cluster_id: 0,
+            listed: Vec::new(),
+            found: Found::default(),
+            earlier: Vec::new(),
+            last_waves: None,
+            refuted: BTreeMap::new(),
+        }
+    }
+
+    /// If an endpoint has TLS, uses no advertised URL without it, even if there is no login to protect.
+    pub fn within_tls(self) -> Self {
+        Self { skips_plain_urls: true, ..self }
+    }
+
+    /// Makes the next view a new one. Known members are asked even if the endpoints no longer answer.
+    pub fn forget_answers(&mut self) {
+        self.earlier = std::mem::take(&mut self.found).servers.into_values().collect();
+        self.asked = Asked::Nobody;
+    }
+
+    /// The view without the members that do not answer at the named endpoints.
+    ///
+    /// # Errors
+    /// No server has ever answered.
+    pub async fn at_endpoints(&mut self) -> Result<View, Absence> {
+        if self.asked < Asked::Endpoints {
+            self.ask_endpoints().await;
+            self.asked = Asked::Endpoints;
+        }
+        self.view()
+    }
+
+    /// The view of all members.
+    ///
+    /// # Errors
+    /// No server has ever answered.
+    pub async fn find(&mut self) -> Result<View, Absence> {
+        self.at_endpoints().await?;
+        if self.asked < Asked::Everyone {
+            self.ask_advertised().await;
+            self.verify().await;
+            if self.ask_behind_balancers().await {
+                self.verify().await;
+            }
+            self.choose_list();
+            self.complete_reports().await;
+            self.found.heard = self.heard().await;
+            self.asked = Asked::Everyone;
+        }
+        self.view()
+    }
+
+    /// As other calls do, this waits for a server that is just starting, unless another one answers.
+    async fn ask_endpoints(&mut self) {
+        let (begun, mut limits) = (Instant::now(), self.limits);
+        let visits = loop {
+            let visits = self.client.endpoints().iter().map(|url| visit(url.clone(), self.clients(url), limits));
+            let visits = all(visits.collect()).await;
+            let is_there = |visit: &Visit| {
+                visit.ids().next().is_some() || visit.failure.as_ref().is_some_and(|failure| failure.is_refusal)
+            };
+            limits.dial = limits.call.saturating_sub(begun.elapsed() + RETRY_INTERVAL);
+            if visits.iter().any(is_there) || !self.listed.is_empty() || limits.dial < RETRY_INTERVAL {
+                break visits;
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+        if let Some((cluster_id, _)) = visits.iter().flat_map(Visit::ids).next() {
+            self.cluster_id = cluster_id;
+        }
+        visits.into_iter().for_each(|visit| self.record(visit));
+        self.choose_list();
+    }
+
+    async fn ask_advertised(&mut self) {
+        let urls = self.missing().flat_map(|member| &member.client_ur_ls);
+        let is_named = |url: &str| self.client.endpoints().iter().any(|named| is_same_address(named, url));
+        let is_skipped = |url: &str| self.skips_plain_urls && self.client.config().is_tls_downgrade(url);
+        let (skipped, urls): (BTreeSet<String>, BTreeSet<String>) =
+            urls.filter(|url| !is_named(url)).cloned().partition(|url| is_skipped(url));
+        for url in skipped {
+            self.found.failures.insert(url.clone(), Absence::new(&url, "it has no TLS, unlike the endpoints"));
+        }
+        let visits = urls.iter().take(MAX_ADVERTISED).map(|url| visit(url.clone(), self.clients(url), self.limits));
+        all(visits.collect()).await.into_iter().for_each(|visit| self.record(visit));
+    }
+
+    /// Returns whether more servers were found.
+    async fn ask_behind_balancers(&mut self) -> bool {
+        if self.missing().next().is_none() || self.last_waves.is_some_and(|last| last.elapsed() < WAVE_INTERVAL) {
+            return false;
+        }
+        self.last_waves = Some(Instant::now());
+        let (before, size) = ((self.found.servers.len(), self.found.named.len()), MAX_WAVE.min(2 * self.listed.len()));
+        for wave in 0..MAX_WAVES {
+            let balancers = self.found.seen.iter().filter(|(url, ids)| match ids.len() {
+                0 => false,
+                1 => wave == 0 && !self.is_own_url(url, ids),
+                _ => true,
+            });
+            let clients = |url: &str| (0..size).map(|_| self.client.at(url)).collect();
+            let visits: Vec<_> = balancers.map(|(url, _)| visit(url.clone(), clients(url), self.limits)).collect();
+            all(visits).await.into_iter().for_each(|visit| self.record(visit));
+            if self.listed.iter().all(|member| self.found.servers.contains_key(&member.id)) {
+                break;
+            }
+        }
+        before != (self.found.servers.len(), self.found.named.len())
+    }
+
+    /// Whether exactly these members advertise the URL.
+    fn is_own_url(&self, url: &str, ids: &BTreeSet<u64>) -> bool {
+        let has_it = |member: &&pb::Member| member.client_ur_ls.iter().any(|own| is_same_address(own, url));
+        self.listed.iter().filter(has_it).map(|member| member.id).collect::<BTreeSet<_>>() == *ids
+    }
+
+    /// The members that have a URL, and have neither answered at an endpoint nor been verified.
+    fn missing(&self) -> impl Iterator<Item = &pb::Member> {
+        self.listed.iter().filter(|member| !member.client_ur_ls.is_empty() && !self.is_verified(member.id))
+    }
+
+    fn is_verified(&self, id: u64) -> bool {
+        self.found.named.contains(&id) || self.found.servers.get(&id).is_some_and(|server| server.doubt.is_none())
+    }
+
+    /// The earlier connections to a URL, or else a new one.
+    fn clients(&self, url: &str) -> Vec<Client> {
+        let earlier = self.earlier.iter().filter(|server| server.endpoint == url);
+        let clients: Vec<Client> = earlier.map(|server| server.client.clone()).collect();
+        if clients.is_empty() { vec![self.client.at(url)] } else { clients }
+    }
+
+    /// Credits each answer to the member whose id it carries.
+    fn record(&mut self, visit: Visit) {
+        let (is_named, cluster_id) = (self.client.endpoints().contains(&visit.url), self.cluster_id);
+        let is_wanted = |found: &Found, (cluster, id): (u64, u64)| {
+            cluster == cluster_id
+                && (is_named || self.listed.iter().any(|it| it.id == id) && !found.named.contains(&id))
+        };
+        let mut found = std::mem::take(&mut self.found);
+        let mut failure = visit.failure.clone();
+        for (cluster, id) in visit.ids() {
+            if is_named && !found.clusters.contains(&(visit.url.clone(), cluster)) {
+                found.clusters.push((visit.url.clone(), cluster));
+            }
+            if cluster == cluster_id {
+                found.seen.entry(visit.url.clone()).or_default().insert(id);
+            } else {
+                failure = Some(Absence::new(&visit.url, OTHER_CLUSTER));
+            }
+        }
+        for (mut server, list) in visit.servers {
+            let id = server.id();
+            if !is_named && !self.was_verified(&server) {
+                server.doubt = Some(doubt(&Error::status(Code::Unavailable, text::NO_LEADER)));
+            }
+            let is_better = found.servers.get(&id).is_none_or(|known| known.doubt.is_some() && server.doubt.is_none());
+            if is_better && is_wanted(&found, (server.header().cluster_id, id)) {
+                found.named.extend(is_named.then_some(id));
+                found.lists.insert(id, list);
+                found.servers.insert(id, server);
+            }
+        }
+        for report in visit.reports {
+            if is_wanted(&found, (report.cluster_id, report.member_id)) {
+                found.named.extend(is_named.then_some(report.member_id));
+                found.reports.insert(report.member_id, (visit.url.clone(), report));
+            }
+        }
+        found.failures.extend(failure.map(|failure| (visit.url, failure)));
+        self.found = found;
+    }
+
+    /// Whether the previous view has verified this server, and its log has not gone back since.
+    fn was_verified(&self, server: &Server) -> bool {
+        self.earlier.iter().filter(|earlier| earlier.doubt.is_none()).any(|earlier| {
+            (&earlier.endpoint, earlier.header().cluster_id) == (&server.endpoint, self.cluster_id)
+                && earlier.id() == server.id()
+                && earlier.status.raft_index <= server.status.raft_index
+        })
+    }
+
+    /// Takes the list of the verified server that has applied most, or else that of a report. A shadow that is a client
+    /// lists only itself.
+    fn choose_list(&mut self) {
+        let verified = self.found.servers.values().filter(|server| server.doubt.is_none());
+        let of_servers = verified.filter_map(|server| {
+            Some((server.status.raft_applied_index, self.found.lists.get(&server.id())?.clone().ok()?))
+        });
+        let reports = self.found.reports.values().filter(|(_, report)| self.found.named.contains(&report.member_id));
+        let of_reports = reports.filter_map(|(_, it)| Some((it.committed, conditions::member_list(it)?.members)));
+        let lists = of_servers.map(|list| (true, list)).chain(of_reports.map(|list| (false, list)));
+        let best =
+            lists.max_by_key(|(is_of_server, (index, list))| (!list.iter().all(is_shadow), *is_of_server, *index));
+        if let Some((_, (_, list))) = best {
+            self.listed = list;
+            self.listed.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        }
+    }
+
+    /// Lets the doubtful servers prove themselves to a verified one.
+    async fn verify(&mut self) {
+        self.refuted.retain(|_, since| since.elapsed() < REFUTATION_AGE);
+        self.refuted.keys().for_each(|(url, id)| self.found.disown(url, *id));
+        let party = |server: &Server| Party {
+            client: server.client.with_timeout(Some(self.limits.call)),
+            status: server.status.clone(),
+        };
+        let (doubtful, verified): (Vec<Server>, Vec<Server>) =
+            self.found.servers.values().cloned().partition(|server| server.doubt.is_some());
+        let members = verified.iter().filter(|server| self.listed.iter().any(|it| it.id == server.id()));
+        let known =
+            members.max_by_key(|it| (it.status.leader != 0, !it.status.is_learner, it.status.raft_term, it.leads()));
+        let Some(known) = known else { return };
+        let outcomes = prove(&party(known), known.is_dolmen, doubtful.iter().map(party).collect()).await;
+        for (server, outcome) in doubtful.into_iter().zip(outcomes) {
+            let (id, found) = (server.id(), &mut self.found);
+            match outcome {
+                Outcome::Proven => _ = found.servers.insert(id, Server { doubt: None, ..server }),
+                Outcome::Unknown(error) => {
+                    _ = found.servers.insert(id, Server { doubt: Some(doubt(&error)), ..server })
+                }
+                Outcome::OtherCluster => {
+                    found.disown(&server.endpoint, id);
+                    self.refuted.insert((server.endpoint, id), Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Behind a balancer, the reports so far may be those of other members.
+    async fn complete_reports(&mut self) {
+        let is_shared = |server: &Server| self.found.seen.get(&server.endpoint).is_some_and(|ids| ids.len() > 1);
+        let lacking =
+            self.found.servers.values().filter(|server| {
+                server.is_dolmen && is_shared(server) && !self.found.reports.contains_key(&server.id())
+            });
+        let (lacking, limit): (Vec<Server>, _) = (lacking.cloned().collect(), self.limits.dial);
+        // One after the other, so that a balancer that takes turns reaches each member.
+        let fetch_all = async {
+            for server in lacking {
+                let fetch = || conditions::fetch(&server.client, limit);
+                if let Ok(Some(report)) = own_page(server.id(), fetch, |report| Some(report.member_id)).await {
+                    self.found.reports.insert(server.id(), (server.endpoint, report));
+                }
+            }
+        };
+        let _reports_are_optional = timeout(limit, fetch_all).await;
+    }
+
+    /// The members from which a verified one receives messages. etcd reports this only in its metrics.
+    async fn heard(&self) -> BTreeSet<u64> {
+        let reports = self.found.reports.values().filter(|(_, report)| self.is_verified(report.member_id));
+        let reported = reports.flat_map(|(_, report)| &report.members).filter(|peer| peer.receiving);
+        let verified = || self.found.servers.values().filter(|server| server.doubt.is_none());
+        let mut links: Vec<_> = verified().flat_map(|server| server.links.clone()).collect();
+        if self.listed.iter().any(|member| !self.found.servers.contains_key(&member.id)) {
+            let pages = verified().filter(|server| !server.is_dolmen).map(|server| {
+                let (endpoint, client, limit) = (server.endpoint.clone(), server.client.clone(), self.limits.dial);
+                async move { timeout(limit, metrics::fetch(&endpoint, client.config())).await.ok()?.ok() }
+            });
+            let pages: Vec<Option<Metrics>> = all(pages.collect()).await;
+            links.extend(pages.iter().flatten().flat_map(samples::peers));
+        }
+        links.iter().filter(|link| link.receiving).map(|link| link.id).chain(reported.map(|peer| peer.id)).collect()
+    }
+
+    fn view(&self) -> Result<View, Absence> {
+        let Found { servers, lists, seen, failures, clusters, .. } = &self.found;
+        let failed = self.client.endpoints().iter().filter(|endpoint| !seen.contains_key(*endpoint));
+        let failed_endpoints: Vec<Absence> = failed.filter_map(|endpoint| failures.get(endpoint).cloned()).collect();
+        let failure = || {
+            let first = failed_endpoints.iter().find(|failure| failure.is_refusal).or(failed_endpoints.first());
+            first.cloned().unwrap_or_else(|| Absence::new("", "no endpoint lists the cluster's members"))
+        };
+        if servers.is_empty() && self.listed.is_empty() {
+            return Err(failure());
+        }
+        let list_error = || lists.values().find_map(|list| list.clone().err()).unwrap_or_else(|| failure().error);
+        let unlisted = servers.values().filter(|server| self.listed.iter().all(|member| member.id != server.id()));
+        let is_ambiguous = clusters.iter().any(|(_, id)| *id != self.cluster_id);
+        Ok(View {
+            cluster_id: self.cluster_id,
+            members: self.listed.iter().map(|listed| self.member(listed)).collect(),
+            list_error: self.listed.is_empty().then(list_error),
+            unlisted: unlisted.cloned().collect(),
+            several_clusters: is_ambiguous.then(|| SeveralClusters(clusters.clone())),
+            failed_endpoints,
+        })
+    }
+
+    fn member(&self, listed: &pb::Member) -> Member {
+        let server = self.found.servers.get(&listed.id).cloned().ok_or_else(|| self.absence(listed));
+        let report = self.found.reports.get(&listed.id).map(|(_, report)| report.clone());
+        let is_heard = server.is_err() && report.is_none() && self.found.heard.contains(&listed.id);
+        Member { listed: listed.clone(), server, report, is_verified: self.is_verified(listed.id), is_heard }
+    }
+
+    fn absence(&self, member: &pb::Member) -> Absence {
+        let Found { reports, failures, seen, .. } = &self.found;
+        let urls = reports.get(&member.id).map(|(url, _)| url).into_iter().chain(&member.client_ur_ls);
+        let failure_at = |url: &String| failures.values().find(|failure| is_same_address(&failure.url, url));
+        let is_taken = |url: &&String| seen.keys().any(|tried| is_same_address(tried, url));
+        if let Some(failure) = urls.filter_map(failure_at).min_by_key(|failure| !failure.is_refusal) {
+            return failure.clone();
+        }
+        match (member.client_ur_ls.iter().find(is_taken), member.client_ur_ls.first()) {
+            (Some(url), _) => Absence::new(url, "another member answers there"),
+            (None, Some(url)) => Absence::new(url, "it was not asked"),
+            (None, None) if is_shadow(member) => Absence::new("", "a shadow advertises no client URL"),
+            (None, None) => Absence::new("", "the member has been added, and has not started yet"),
+        }
+    }
+}
+
+fn doubt(cause: &Error) -> Error {
+    Error::client(format!("cannot verify that the server there is of this cluster ({cause}); name it in --endpoints"))
+}

@@ -1,0 +1,84 @@
+//! Asks who is at one URL.
+
+use std::time::Duration;
+
+use dolmen_client::history::RecentRequest;
+use dolmen_client::{Client, Error, pb};
+use dolmen_types::conditions::Report;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Absence, Limits, Server, all, own_answer};
+use crate::browse::is_unimplemented;
+use crate::cluster::conditions;
+
+/// How long calls may still take once a report has shown that there is no leader. They may be waiting for a login,
+/// which needs one.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What answered at a URL.
+pub struct Visit {
+    pub url: String,
+    /// Each with the members that it lists.
+    pub servers: Vec<(Server, Result<Vec<pb::Member>, Error>)>,
+    pub reports: Vec<Report>,
+    /// Why a connection gave no server.
+    pub failure: Option<Absence>,
+}
+
+impl Visit {
+    /// The ids of the cluster and the member in each answer.
+    pub fn ids(&self) -> impl Iterator<Item = (u64, u64)> {
+        let of_servers = self.servers.iter().map(|(server, _)| (server.header().cluster_id, server.id()));
+        of_servers.chain(self.reports.iter().map(|report| (report.cluster_id, report.member_id)))
+    }
+}
+
+/// Asks through each client, which are all for `url`, and requests as many reports.
+pub async fn visit(url: String, clients: Vec<Client>, limits: Limits) -> Visit {
+    let mut asked: JoinSet<_> = clients.iter().map(|client| ask(url.clone(), client.clone(), limits)).collect();
+    let reporting = clients.into_iter().filter(|client| !(client.has_token() && client.config().withholds_login(&url)));
+    let reports =
+        all(reporting.map(|client| async move { conditions::fetch(&client, limits.dial).await }).collect()).await;
+    let reports: Vec<Report> = reports.into_iter().flatten().filter(|report| report.member_id != 0).collect();
+
+    let is_leaderless = !reports.is_empty() && reports.iter().all(|report| report.leader == 0);
+    let end = Instant::now() + LEADERLESS_TIMEOUT;
+    let mut visit = Visit { url, servers: Vec::new(), reports, failure: None };
+    loop {
+        let next = if is_leaderless { timeout_at(end, asked.join_next()).await } else { Ok(asked.join_next().await) };
+        match next {
+            Ok(None) => return visit,
+            Ok(Some(answer)) => match answer.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())) {
+                Ok(server) => visit.servers.push(server),
+                Err(failure) => visit.failure = Some(failure),
+            },
+            Err(_) => {
+                let failure = Absence { url: visit.url.clone(), error: Error::deadline(), is_refusal: true };
+                return Visit { failure: Some(failure), ..visit };
+            }
+        }
+    }
+}
+
+/// None of these calls needs a quorum.
+async fn ask(url: String, client: Client, limits: Limits) -> Result<(Server, Result<Vec<pb::Member>, Error>), Absence> {
+    if let Err(error) = client.with_timeout(Some(limits.dial)).dial().await {
+        return Err(Absence { url, is_refusal: error.is_login_withheld(), error });
+    }
+    let limited = client.with_timeout(Some(limits.call));
+    let without_samples = RecentRequest { since: i64::MAX };
+    let (status, list, recent) =
+        tokio::join!(limited.status(), limited.member_list(false), limited.inspect_recent(without_samples));
+    let status = match status {
+        Ok(status) => status,
+        Err(error) => return Err(Absence { url, is_refusal: error.connection().is_none(), error }),
+    };
+    let (id, is_dolmen) = (status.header.unwrap_or_default().member_id, !recent.as_ref().is_err_and(is_unimplemented));
+    let links = recent.ok().filter(|recent| own_answer(id, recent.header).is_ok()).unwrap_or_default().peers;
+    let list = list.and_then(|list| match list.members.iter().any(|member| member.id == 0) {
+        true => Err(Error::client("the endpoint is a gRPC proxy, which hides the members")),
+        false => Ok(list.members),
+    });
+    Ok((Server { endpoint: url, client, status, is_dolmen, links, doubt: None }, list))
+}
