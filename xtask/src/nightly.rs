@@ -115,6 +115,12 @@ pub const STAGES: &[Stage] = &[
         run: || e2e(&["settings", "--pairs", "--seed", &sim::today().to_string()]),
     },
     Stage {
+        name: "reach",
+        what: "every command that contacts members, through each way to reach them, beside a cluster with the same ids",
+        needs: SERVER_AND_GO,
+        run: || e2e(&["reach", "--seed", &sim::today().to_string()]),
+    },
+    Stage {
         name: "crash-points",
         what: "an import, export, restore, rescue and join, killed at each call that changes a file",
         needs: SERVER_AND_GO,

@@ -30,6 +30,7 @@ mod old_clients;
 mod operations;
 mod pages;
 mod power_loss;
+mod reach;
 mod recovery;
 mod robustness;
 mod runner;
@@ -82,6 +83,7 @@ fn tests() -> Vec<Test> {
     tests.extend(libraries::tests());
     tests.extend(operations::tests());
     tests.extend(power_loss::tests());
+    tests.extend(reach::tests());
     tests.extend(recovery::tests());
     tests.extend(robustness::tests());
     tests.extend(scripts::tests());

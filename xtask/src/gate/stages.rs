@@ -87,6 +87,12 @@ pub const STAGES: &[Stage] = &[
         run: || drawn(&["settings"]),
     },
     Stage {
+        name: "reach",
+        what: "every command that contacts members, in drawn ways to reach them, beside a cluster with the same ids",
+        needs: &[],
+        run: || drawn(&["reach::drawn"]),
+    },
+    Stage {
         name: "crash-points",
         what: "an import, export, restore, rescue and join, each killed at 3 drawn calls for each place of the log",
         needs: &[],
