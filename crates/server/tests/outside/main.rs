@@ -34,6 +34,7 @@ mod pods;
 mod prefix_quotas;
 mod proxy;
 mod quota;
+mod reach;
 mod released;
 mod replaced;
 mod replicas;

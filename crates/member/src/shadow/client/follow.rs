@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use dolmen_client::mvccpb::Event;
-use dolmen_client::{Client, Config, Error, Watch, WatchError, pb, text};
+use dolmen_client::pb::watch_request::RequestUnion;
+use dolmen_client::{Client, Config, Error, Streaming, Watch, WatchError, pb, text};
 use dolmen_env::RealClock;
 use dolmen_machine::{Origin, Timeline, TimelineId};
 use dolmen_mvcc::Reader;
@@ -43,6 +44,10 @@ const EVENT_OVERHEAD: usize = 512;
 /// Each entry costs a sync, so events are collected for this long, unless a read waits for them.
 const ENTRY_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a second watch is created and cancelled on the stream. A balancer that understands gRPC ends a stream
+/// without messages, and etcd answers no progress request until there is a first event.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+const HEARTBEAT_ID: i64 = 1;
 /// How long a watch may stay silent while etcd has later revisions.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -325,10 +330,38 @@ async fn receive(
     queue: &mpsc::UnboundedSender<Queued>,
     room: &Arc<Semaphore>,
 ) -> Result<Infallible, Stop> {
-    let mut last = received.load(Relaxed);
-    let (_open, mut responses) = etcd.watch_once(Watch::new(ZERO).range_end(ZERO).start_revision(last + 1)).await?;
+    let watch = Watch::new(ZERO).range_end(ZERO).start_revision(received.load(Relaxed) + 1);
+    let (requests, responses) = etcd.watch_once(watch).await?;
+    let keep_busy = async {
+        let create = pb::WatchCreateRequest { key: ZERO, watch_id: HEARTBEAT_ID, ..Default::default() };
+        let cancel = pb::WatchCancelRequest { watch_id: HEARTBEAT_ID };
+        loop {
+            sleep(HEARTBEAT_INTERVAL).await;
+            for request in [RequestUnion::CreateRequest(create.clone()), RequestUnion::CancelRequest(cancel)] {
+                let _the_responses_have_the_reason = requests.send(&pb::WatchRequest { request_union: Some(request) });
+            }
+        }
+    };
+    tokio::select! {
+        stop = queue_events(responses, received, queue, room) => stop,
+        never = keep_busy => never,
+    }
+}
+
+async fn queue_events(
+    mut responses: Streaming<pb::WatchResponse>,
+    received: &AtomicI64,
+    queue: &mpsc::UnboundedSender<Queued>,
+    room: &Arc<Semaphore>,
+) -> Result<Infallible, Stop> {
+    let (mut last, mut is_created) = (received.load(Relaxed), false);
     loop {
         let response = responses.next().await.ok_or_else(|| Error::client("etcd has ended the watch"))??;
+        // A heartbeat that is refused, as with an expired token, has no id.
+        if response.watch_id == HEARTBEAT_ID || response.created && is_created {
+            continue;
+        }
+        is_created = true;
         if let Some(error) = WatchError::of(&response) {
             return Err(Stop::Etcd(error.into()));
         }
