@@ -52,8 +52,8 @@ pub(crate) struct StoredState {
     /// The highest index that a later state may have had, as far as anything shows it. The log must reach it.
     pub later_index: u64,
     pub losses: Vec<Loss>,
-    /// The same tree if its top page is an old one, so that it is only a part of the real tree. `None` if the file has no
-    /// key's last value before the tree's first record.
+    /// The same tree if it turns out to end too early, and so to be only a part of the real one. `None` if that would
+    /// leave out no record below the compact revision.
     pub unbounded: Option<Box<StoredState>>,
 }
 

@@ -53,7 +53,7 @@ pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, h
     let is_at_compaction = |record: &Record| record.main == compact && !record.is_tombstone;
     if !is_after_loss && last_in_tree < Some(compact) && records.all.iter().any(is_at_compaction) {
         gaps.extend(in_tree.first().map(|id| Revision::default()..records[*id].revision()));
-        gaps.push(Revision::new(last_in_tree.unwrap_or(0) + 1, 0)..uncompacted);
+        gaps.push(end_of(parts, records)..uncompacted);
         is_after_loss = true;
     }
     let revision = (!is_after_loss).then(|| last_in_tree.unwrap_or(0).max(compact));
@@ -93,6 +93,12 @@ pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, h
     let damaged = damaged_deletions(records, &ordered, &gaps, uncompacted);
     gaps.extend(damaged.into_iter().map(|at| at..Revision::new(at.main, at.sub + 1)));
     Keys { records: ordered, revision, gaps }
+}
+
+/// The revision right after the tree's last record. A leaf may end in the middle of a transaction.
+pub(super) fn end_of(parts: &[Part], records: &Records) -> Revision {
+    let last = parts.iter().flat_map(Part::records).next_back().map(|id| records[id].revision());
+    last.map_or(Revision::new(1, 0), |last| Revision::new(last.main, last.sub + 1))
 }
 
 /// The revisions of deletions that may have had another key: they are in a damaged page, or their key did not exist.

@@ -152,10 +152,14 @@ impl Tree {
 
     /// See [`StoredState::unbounded`].
     pub(super) fn unbounded(&self, state: &StoredState, pages: &Pages, records: &Records) -> Option<StoredState> {
-        let end = Revision::new(state.revision? + 1, 0);
-        let before = lost_beginning(&self.parts, records)?;
+        let revision = state.revision?;
+        let end = keys::end_of(&self.parts, records);
+        let before = lost_beginning(&self.parts, records);
+        if before.is_none() && end.main == revision {
+            return None;
+        }
         let after = Part::Lost(end..Revision::end_of(MAX_REVISION));
-        let parts = [&[before], &self.parts[..], &[after]].concat();
+        let parts = [before.as_slice(), &self.parts[..], &[after]].concat();
         let keys::Keys { records, revision, gaps } =
             keys::arrange(&parts, state.compact, records, &pages.has_predecessor);
         Some(StoredState { records, revision, gaps, ..state.clone() })

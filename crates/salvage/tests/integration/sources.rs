@@ -10,7 +10,7 @@ use dolmen_salvage::{Loss, Options, Reason, Report, Source, Step, Verdict};
 
 use crate::history::State;
 use crate::member::{Member, commit, database_of, edit, find};
-use crate::requests::{Request, compact, create, delete, put, update};
+use crate::requests::{Request, compact, create, delete, put, transaction, update};
 
 const KEYS: usize = 40;
 
@@ -123,6 +123,19 @@ fn a_top_page_that_has_a_sibling_is_only_a_part_of_the_tree() {
     });
     let (report, keys) = salvage(&member);
     assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
+}
+
+#[test]
+fn a_tree_that_ends_below_the_compact_revision_loses_no_key_on_either_side() {
+    // Each leaf ends in the middle of a transaction, and no value is left at the compact revision.
+    let old = [transaction(Vec::new(), old_keys()), put("gone", "1", 0), delete("gone")];
+    let member = aged(&old, &[compact(4), put("heartbeat", "1", 0)]);
+    edit(&member.database(), |bytes| {
+        let top = top_page(bytes);
+        replace_by_child(bytes, top, 4);
+    });
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS + 1, "{report:?}");
 }
 
 #[test]
