@@ -66,6 +66,7 @@ fn tests() -> Vec<Test> {
         Test::new("metrics", metrics::run).in_ci(),
         Test::new("old-clients", old_clients::run).in_ci(),
         Test::new("salvage", salvage::run).in_ci(),
+        Test::new("salvage::disks", salvage::disks::run).in_ci(),
         Test::new("soak", soak::run).alone(),
         Test::new("twin", twin::run).alone(),
         Test::new("upgrade", upgrade::run).alone(),

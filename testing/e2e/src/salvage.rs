@@ -4,6 +4,7 @@
 //! [judged](judge). The member's timing is not repeatable, so a failed copy is kept in `target/salvage`.
 
 mod damage;
+pub mod disks;
 mod judge;
 mod ledger;
 mod origin;

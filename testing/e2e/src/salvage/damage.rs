@@ -27,7 +27,7 @@ pub struct Copy<'a> {
     has_whole_log: bool,
 }
 
-fn io<T>(result: std::io::Result<T>) -> Result<T> {
+pub fn io<T>(result: std::io::Result<T>) -> Result<T> {
     result.map_err(|error| error.to_string())
 }
 
@@ -43,7 +43,7 @@ pub fn files_in(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// The length up to the last page that is not all zeros.
-fn used_len(bytes: &[u8]) -> usize {
+pub fn used_len(bytes: &[u8]) -> usize {
     let zeros = [0; PAGE_SIZE];
     let pages = bytes.chunks(PAGE_SIZE).rposition(|page| *page != zeros[..page.len()]).map_or(0, |last| last + 1);
     bytes.len().min(pages * PAGE_SIZE)

@@ -96,8 +96,7 @@ impl Judge<'_> {
         };
         let report: Value = serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())?;
         let snapshot = Snapshot::read(&file)?;
-        let key_of = |doubt: &Value| String::from_utf8(BASE64_STANDARD.decode(text(&doubt["key"])).ok()?).ok();
-        let marked: BTreeSet<String> = items(&report["doubtful"]).filter_map(key_of).collect();
+        let marked = marked_keys(&report);
         let revision = report["revision"].as_i64().ok_or("the report has no revision")?;
         self.check(copy, &snapshot, revision, is_exact, &marked)
             .map_err(|why| format!("{why}; lost: {}", report["lost"]))?;
@@ -182,7 +181,13 @@ impl Judge<'_> {
     }
 }
 
-fn has_value(snapshot: &Snapshot, key: &str, entry: &Entry) -> bool {
+/// The keys that a report calls doubtful.
+pub fn marked_keys(report: &Value) -> BTreeSet<String> {
+    let key_of = |doubt: &Value| String::from_utf8(BASE64_STANDARD.decode(text(&doubt["key"])).ok()?).ok();
+    items(&report["doubtful"]).filter_map(key_of).collect()
+}
+
+pub fn has_value(snapshot: &Snapshot, key: &str, entry: &Entry) -> bool {
     snapshot.keys.get(key).is_some_and(|found| found.value == entry.value && found.lease == entry.lease)
 }
 

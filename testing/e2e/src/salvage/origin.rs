@@ -62,7 +62,7 @@ impl Program {
 }
 
 /// A sole member is ready sooner with these.
-const SOLE_MEMBER_FLAGS: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
+pub const SOLE_MEMBER_FLAGS: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
 /// Writes of this size, this many times, fill a segment of the log.
 const PADDING_BYTES: usize = 1_000_000;
 const PADDING_WRITES: usize = 68;
@@ -158,7 +158,7 @@ impl Origin {
 }
 
 /// Fills the log's first segment, and leaves little of that in the data.
-fn pad(ledger: &mut Ledger) -> Result {
+pub fn pad(ledger: &mut Ledger) -> Result {
     (0..PADDING_WRITES).try_for_each(|_| ledger.put("/padding", &vec![b'p'; PADDING_BYTES], 0))?;
     ledger.delete_prefix("/padding")?;
     ledger.compact(0)?;

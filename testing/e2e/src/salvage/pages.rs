@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dolmen_bolt::PAGE_SIZE;
-use dolmen_bolt::raw::RawPage;
+use dolmen_bolt::raw::{RawMeta, RawPage};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::Revision;
 use prost::Message;
@@ -14,6 +14,11 @@ pub fn page(file: &Bytes, number: usize) -> Option<RawPage> {
     let start = number * PAGE_SIZE;
     let head = RawPage::parse(file.slice(start.min(file.len())..)).filter(|page| page.id == number as u64)?;
     RawPage::parse(file.slice(start..file.len().min(start + (head.overflow as usize + 1) * PAGE_SIZE)))
+}
+
+/// The valid meta pages.
+pub fn metas(file: &Bytes) -> Vec<RawMeta> {
+    (0..2).filter_map(|number| page(file, number)?.meta()).filter(|meta| meta.is_valid()).collect()
 }
 
 /// The pages of the newest tree of a whole file.
@@ -29,8 +34,7 @@ pub struct Used {
 
 impl Used {
     pub fn of(file: &Bytes) -> Self {
-        let metas = (0..2).filter_map(|number| page(file, number)?.meta()).filter(|meta| meta.is_valid());
-        let Some(meta) = metas.max_by_key(|meta| meta.txid) else { return Self::default() };
+        let Some(meta) = metas(file).into_iter().max_by_key(|meta| meta.txid) else { return Self::default() };
         let mut used = Self { root: meta.root as usize, high_water: meta.high_water as usize, ..Self::default() };
         let mut waiting = vec![used.root];
         while let Some(number) = waiting.pop() {
