@@ -62,7 +62,7 @@ pub fn from_revisions(world: &World) -> Result<String> {
 
 /// Runs the scenarios that hold with a history too, and one that needs it, on three members of Dolmen, in a setting.
 pub fn on_dolmen(world: &World) -> Result<String> {
-    let mut dolmen = Etcd::of_world(world, world.prepare(3, "own", &[])?)?;
+    let mut dolmen = Etcd::of_world(world, world.start(3, "own", &[])?)?;
     // What `objects` leaves for the later ones.
     dolmen.all(&["put /registry/secrets/blog/c k8s:enc:aescbc:v1:new:2"])?;
     ["kube-system", "blog"].iter().try_for_each(|name| dolmen.put(&format!("namespaces/{name}"), json!({})))?;
@@ -78,13 +78,12 @@ struct Etcd<'a> {
 
 impl<'a> Etcd<'a> {
     fn start(world: &'a World, name: &str, members: usize) -> Result<Self> {
-        let mut cluster = world.prepare(members, name, &[&format!("--initial-cluster-token={name}")])?;
-        cluster.set_program(&world.go_etcd());
-        Self::of_world(world, cluster)
+        // At the usual cost, the logins of one command can outlast its timeout beside other scenarios.
+        let flags = [&format!("--initial-cluster-token={name}"), "--bcrypt-cost=4"];
+        Self::of_world(world, world.start_etcd(members, name, &flags)?)
     }
 
-    fn of_world(world: &'a World, mut cluster: Cluster) -> Result<Self> {
-        cluster.restart()?;
+    fn of_world(world: &'a World, cluster: Cluster) -> Result<Self> {
         let mut etcd = Self { world, cluster, past_revisions: 0 };
         etcd.past_revisions = etcd.revision()?.parse::<i64>().map_err(|error| error.to_string())? - 1;
         Ok(etcd)
