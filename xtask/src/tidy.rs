@@ -117,7 +117,10 @@ const CRATES: &[Crate] = &[
         "datadir",
         &["types", "env", "proto", "bolt", "raft", "wal", "revlog", "mvcc", "lease", "machine", "node", "dial"],
     ),
-    edge("salvage", &["types", "env", "proto", "bolt", "wal", "revlog", "mvcc", "lease", "auth", "machine"]),
+    edge(
+        "salvage",
+        &["types", "env", "proto", "bolt", "kubernetes", "wal", "revlog", "mvcc", "lease", "auth", "machine"],
+    ),
     edge("backup", &["types", "env", "bolt", "mvcc", "lease", "machine", "tls", "dial", "cli", "datadir"]),
     edge("flags", &["types", "cli"]),
     edge("host", &["types", "tls", "cli", "client", "flags"]),
@@ -313,9 +316,9 @@ fn arrows(root: &Path) -> Result<Vec<String>> {
         let entries = std::fs::read_dir(root.join(parent)).map_err(|error| error.to_string())?;
         folders.extend(entries.flatten().map(|entry| format!("{parent}/{}", entry.file_name().to_string_lossy())));
     }
-    // The fuzz targets and `loom` may use any crate, `interop` is Go, `console` is JavaScript, and `labs` are shell scripts.
+    // The fuzz targets and `loom` may use any crate. The others are not written in Rust.
     folders.retain(|folder| {
-        !["testing/console", "testing/fuzz", "testing/interop", "testing/labs", "testing/loom"]
+        !["testing/clients", "testing/console", "testing/fuzz", "testing/interop", "testing/labs", "testing/loom"]
             .contains(&folder.as_str())
     });
     for folder in &folders {
