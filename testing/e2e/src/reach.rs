@@ -89,16 +89,24 @@ pub fn tests() -> Vec<Test> {
     tests
 }
 
-/// For each program, the case in which the other cluster is most like it, and a drawn one.
+/// The cases that most invite a mistake, and a drawn one.
 fn drawn(seed: u64) -> Vec<Case> {
-    let of_program = |program| {
-        let index = |what: &str, count: usize| rank(seed, &format!("{program:?} {what}")) as usize % count;
-        let ways = vec![Way::ForwardedPort, Way::Balancer];
-        let alike = Case { program, advertised: Advertised::Loopback, fault: Fault::None, ways };
-        let (advertised, fault) = (ADVERTISED[index("url", ADVERTISED.len())], FAULTS[index("fault", FAULTS.len())]);
-        [alike, Case { program, advertised, fault, ways: vec![WAYS[index("way", WAYS.len())]] }]
-    };
-    PROGRAMS.into_iter().flat_map(of_program).collect()
+    let case = |program, advertised, fault, way| Case { program, advertised, fault, ways: vec![way] };
+    vec![
+        case(Program::Etcd, Advertised::Loopback, Fault::None, Way::ForwardedPort),
+        case(Program::Dolmen, Advertised::Loopback, Fault::None, Way::ForwardedPort),
+        case(Program::Dolmen, Advertised::Both, Fault::None, Way::Balancer),
+        case(
+            pick(seed, "program", PROGRAMS),
+            pick(seed, "url", ADVERTISED),
+            pick(seed, "fault", FAULTS),
+            pick(seed, "way", WAYS),
+        ),
+    ]
+}
+
+fn pick<T: Copy, const N: usize>(seed: u64, what: &str, values: [T; N]) -> T {
+    values[rank(seed, what) as usize % N]
 }
 
 fn run(server: &Path, cases: &[Case]) -> Result {

@@ -73,7 +73,7 @@ impl User<'_> {
 
     /// Runs a command. It must show nothing of the other cluster, and give a reason if it fails.
     fn run(&self, line: &str) -> Result<Outcome> {
-        let timeout = if self.case.fault == Fault::CutOff { "5s" } else { "30s" };
+        let timeout = if self.case.fault == Fault::CutOff { "4s" } else { "30s" };
         let outcome =
             self.site.run(&self.production.endpoints(self.way), &format!("{line} --command-timeout={timeout}"));
         expect(!outcome.has(DEVELOPMENT), "it shows the other cluster", &outcome)?;

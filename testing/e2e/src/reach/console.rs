@@ -12,7 +12,7 @@ use crate::run::Result;
 /// Starts a console, and returns what it says of the cluster.
 pub fn cluster(site: &Site, endpoints: &str) -> Result<Value> {
     let log = site.scratch.tmp().join("console.log");
-    let mut console = Process::spawn(&mut site.command(endpoints, "console --no-open --dial-timeout=5s"), &log)?;
+    let mut console = Process::spawn(&mut site.command(endpoints, "console --no-open --dial-timeout=3s"), &log)?;
     console.wait_for_log(TIMEOUT, "Ctrl-C")?;
     let said = console.log();
     let link = said.lines().rev().find_map(|line| line.strip_prefix("http://")?.split_once("/#code="));

@@ -71,6 +71,14 @@ struct Found {
 }
 
 impl Found {
+    /// Notes that a member answers at a named endpoint, and discards the unproven answers from elsewhere.
+    fn mark_named(&mut self, id: u64) {
+        if self.named.insert(id) && self.servers.get(&id).is_none_or(|server| server.doubt.is_some()) {
+            self.servers.remove(&id);
+            self.reports.remove(&id);
+        }
+    }
+
     /// Discards the answers of a server that has the id of a member, but is of another cluster.
     fn disown(&mut self, url: &str, id: u64) {
         self.servers.retain(|_, server| (server.endpoint.as_str(), server.id()) != (url, id));
@@ -129,7 +137,11 @@ impl Finder {
         self.at_endpoints().await?;
         if self.asked < Asked::Everyone {
             self.ask_advertised().await;
-            self.verify().await;
+            if self.verify().await {
+                // The member may have another URL.
+                self.ask_advertised().await;
+                self.verify().await;
+            }
             if self.ask_behind_balancers().await {
                 self.verify().await;
             }
@@ -166,6 +178,7 @@ impl Finder {
     async fn ask_advertised(&mut self) {
         let urls = self.missing().flat_map(|member| &member.client_ur_ls);
         let is_named = |url: &str| self.client.endpoints().iter().any(|named| is_same_address(named, url));
+        let urls = urls.filter(|url| !self.found.failures.contains_key(*url));
         let is_skipped = |url: &str| self.skips_plain_urls && self.client.config().is_tls_downgrade(url);
         let (skipped, urls): (BTreeSet<String>, BTreeSet<String>) =
             urls.filter(|url| !is_named(url)).cloned().partition(|url| is_skipped(url));
@@ -178,7 +191,7 @@ impl Finder {
 
     /// Returns whether more servers were found.
     async fn ask_behind_balancers(&mut self) -> bool {
-        if self.missing().next().is_none() || self.last_waves.is_some_and(|last| last.elapsed() < WAVE_INTERVAL) {
+        if self.has_all_servers() || self.last_waves.is_some_and(|last| last.elapsed() < WAVE_INTERVAL) {
             return false;
         }
         self.last_waves = Some(Instant::now());
@@ -192,11 +205,18 @@ impl Finder {
             let clients = |url: &str| (0..size).map(|_| self.client.at(url)).collect();
             let visits: Vec<_> = balancers.map(|(url, _)| visit(url.clone(), clients(url), self.limits)).collect();
             all(visits).await.into_iter().for_each(|visit| self.record(visit));
-            if self.listed.iter().all(|member| self.found.servers.contains_key(&member.id)) {
+            if self.has_all_servers() {
                 break;
             }
         }
         before != (self.found.servers.len(), self.found.named.len())
+    }
+
+    /// Whether there is a verified connection to each member that has a URL. A report does not count: behind a balancer,
+    /// it comes through another connection.
+    fn has_all_servers(&self) -> bool {
+        let has_server = |id| self.found.servers.get(id).is_some_and(|server| server.doubt.is_none());
+        self.listed.iter().all(|member| member.client_ur_ls.is_empty() || has_server(&member.id))
     }
 
     /// Whether exactly these members advertise the URL.
@@ -240,6 +260,9 @@ impl Finder {
                 failure = Some(Absence::new(&visit.url, OTHER_CLUSTER));
             }
         }
+        if is_named {
+            visit.ids().filter(|(cluster, _)| *cluster == cluster_id).for_each(|(_, id)| found.mark_named(id));
+        }
         for (mut server, list) in visit.servers {
             let id = server.id();
             if !is_named && !self.was_verified(&server) {
@@ -247,14 +270,15 @@ impl Finder {
             }
             let is_better = found.servers.get(&id).is_none_or(|known| known.doubt.is_some() && server.doubt.is_none());
             if is_better && is_wanted(&found, (server.header().cluster_id, id)) {
-                found.named.extend(is_named.then_some(id));
+                found.reports.retain(|reporter, (url, _)| is_named || *reporter != id || *url == visit.url);
                 found.lists.insert(id, list);
                 found.servers.insert(id, server);
             }
         }
         for report in visit.reports {
-            if is_wanted(&found, (report.cluster_id, report.member_id)) {
-                found.named.extend(is_named.then_some(report.member_id));
+            // A proof holds for one URL, and not for the member's others.
+            let is_with_server = found.servers.get(&report.member_id).is_none_or(|server| server.endpoint == visit.url);
+            if (is_named || is_with_server) && is_wanted(&found, (report.cluster_id, report.member_id)) {
                 found.reports.insert(report.member_id, (visit.url.clone(), report));
             }
         }
@@ -289,8 +313,8 @@ impl Finder {
         }
     }
 
-    /// Lets the doubtful servers prove themselves to a verified one.
-    async fn verify(&mut self) {
+    /// Lets the doubtful servers prove themselves to a verified one. Returns whether one is of another cluster.
+    async fn verify(&mut self) -> bool {
         self.refuted.retain(|_, since| since.elapsed() < REFUTATION_AGE);
         self.refuted.keys().for_each(|(url, id)| self.found.disown(url, *id));
         let party = |server: &Server| Party {
@@ -302,7 +326,7 @@ impl Finder {
         let members = verified.iter().filter(|server| self.listed.iter().any(|it| it.id == server.id()));
         let known =
             members.max_by_key(|it| (it.status.leader != 0, !it.status.is_learner, it.status.raft_term, it.leads()));
-        let Some(known) = known else { return };
+        let Some(known) = known else { return false };
         let outcomes = prove(&party(known), known.is_dolmen, doubtful.iter().map(party).collect()).await;
         for (server, outcome) in doubtful.into_iter().zip(outcomes) {
             let (id, found) = (server.id(), &mut self.found);
@@ -317,6 +341,7 @@ impl Finder {
                 }
             }
         }
+        !self.refuted.is_empty()
     }
 
     /// Behind a balancer, the reports so far may be those of other members.
