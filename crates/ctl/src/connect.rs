@@ -67,6 +67,8 @@ pub struct Options {
     /// The endpoints of the members.
     pub endpoints: Vec<String>,
     pub dial_timeout: Duration,
+    /// Whether `--dial-timeout` was set, by flag or environment.
+    pub dial_timeout_given: bool,
     /// For the calls of commands that have a limit.
     pub command_timeout: Duration,
     /// Whether `--command-timeout` was set, by flag or environment.
@@ -179,6 +181,7 @@ impl Destination {
         Ok(Options {
             endpoints: self.endpoints.clone(),
             dial_timeout: duration(call, "dial-timeout"),
+            dial_timeout_given: call.changed("dial-timeout"),
             command_timeout: duration(call, "command-timeout"),
             command_timeout_given: call.changed("command-timeout"),
             keepalive_time: duration(call, "keepalive-time"),

@@ -75,6 +75,7 @@ fn destination_options(call: &Call, destination: &str) -> Result<Options, Failur
         endpoints: vec![destination.to_owned()],
         dial_timeout: connect::duration(call, "dial-timeout"),
         command_timeout: connect::duration(call, "command-timeout"),
+        dial_timeout_given: call.changed("dial-timeout"),
         command_timeout_given: call.changed("command-timeout"),
         keepalive_time: connect::duration(call, "keepalive-time"),
         keepalive_timeout: connect::duration(call, "keepalive-timeout"),

@@ -70,7 +70,7 @@ fn save(call: &Call) -> Result<(), Failure> {
         let is_stdout = is_stdout(&path_of(file)).map_err(Failure::bad_args)?;
         let limit = options.command_timeout_given.then_some(options.command_timeout);
         let client = Client::connect(config).await.map_err(|e| interrupted(&e))?.with_timeout(limit);
-        let wait = Wait::new(&options, call.changed("dial-timeout"));
+        let wait = Wait::new(&options);
         if is_stdout {
             fetch(&client, endpoint, wait, stdio::stdout()).await?;
             return Ok(());

@@ -123,6 +123,7 @@ impl<'a> Members<'a> {
             endpoints,
             dial_timeout: nanoseconds(s.dial_timeout),
             command_timeout: nanoseconds(s.command_timeout),
+            dial_timeout_given: true,
             command_timeout_given: true,
             keepalive_time: nanoseconds(s.keepalive_time),
             keepalive_timeout: nanoseconds(s.keepalive_timeout),

@@ -81,6 +81,8 @@ fn a_save_that_cannot_connect_ends_and_says_why() {
     let file = scratch.path().join("s.db").display().to_string();
     let down = Port::free()[0].address.to_string();
     run(&["ctl", "--endpoints", &down, "--dial-timeout=300ms", "snapshot", "save", &file]).exits(5).names("refused");
+    let mut save = command(&["ctl", "--endpoints", &down, "snapshot", "save", &file]);
+    Running::start(save.env("ETCDCTL_DIAL_TIMEOUT", "100ms")).finish().exits(5).names("refused").omits("300 seconds");
     assert_eq!(scratch.path().read_dir().expect("readable").count(), 0);
 }
 

@@ -29,11 +29,11 @@ pub(super) enum Wait {
 }
 
 impl Wait {
-    pub(super) fn new(options: &Options, is_dial_timeout_given: bool) -> Self {
+    pub(super) fn new(options: &Options) -> Self {
         let limit = options.dial_timeout.saturating_mul(DIAL_ATTEMPTS);
         if options.command_timeout_given || limit.is_zero() {
             Self::Unlimited
-        } else if is_dial_timeout_given {
+        } else if options.dial_timeout_given {
             Self::Given(limit)
         } else {
             Self::Default(limit)
