@@ -48,3 +48,22 @@ fn the_leader_clears_nospace_of_a_member_that_is_down() {
     assert!(cluster.ctl(0, &["put", "k", "v"]).is_err());
     cluster.put(0, "k", "v");
 }
+
+#[test]
+fn a_removed_member_is_no_known_peer() {
+    let cluster = Cluster::new();
+    let servers = cluster.start([0, 1, 2]);
+    let known = || {
+        let metrics = crate::timelines::http_get(servers[0].metrics[0], "/metrics", "");
+        let samples = metrics.lines().filter(|line| line.starts_with("etcd_network_known_peers{"));
+        let mut values: Vec<String> = samples.filter_map(|line| Some(line.rsplit_once(' ')?.1.to_owned())).collect();
+        values.sort();
+        values
+    };
+    add_learner(&cluster, "added");
+    assert_eq!(known(), ["1"; 4]);
+    let list = cluster.ctl(0, &["member", "list"]).expect("a list");
+    let unstarted = list.lines().find(|line| line.contains("unstarted")).expect("the learner");
+    cluster.ctl(0, &["member", "remove", unstarted.split(',').next().expect("its id")]).expect("removed");
+    assert_eq!(known(), ["0", "1", "1", "1"]);
+}
