@@ -11,7 +11,8 @@
 //! state* is one view of that: a tree of pages, or the store's last whole batch, with its tables and its gaps.
 //!
 //! Each stored state, and the empty cluster before a log from the founding, becomes an [`account`]. The result is exact only
-//! if it lacks nothing, and neither the log nor another account contradicts it. `docs/internals/adr/0025-salvage.md` has the reasons.
+//! if it lacks nothing, and neither the log nor another account contradicts it.
+//! `docs/internals/adr/0025-salvage.md` has the reasons.
 //!
 //! The source is only read. Values stay on disk: memory holds a few numbers for each record and entry, and the state
 //! machine gets only the keys that the replayed entries name.
@@ -61,8 +62,8 @@ pub enum Step {
     Write,
 }
 
-/// Called with a step, the bytes that it has done, and all of its bytes. Replay and check may begin several times. An error, such
-/// as [`Error::Interrupted`], ends the salvage.
+/// Called with a step, the bytes that it has done, and all of its bytes. Replay and check may begin several times.
+/// An error, such as [`Error::Interrupted`], ends the salvage.
 pub type Progress<'a> = &'a dyn Fn(Step, u64, u64) -> Result<(), Error>;
 
 /// Options of [`salvage`].

@@ -17,7 +17,7 @@ pub(crate) fn is_object(stored: &KeyValue) -> bool {
     dolmen_kubernetes::is_plain_object(&stored.value) && LAYOUT.name(&stored.key).is_some()
 }
 
-/// Marks each malformed value that the log does not have too, and replaces it by the last well-formed version, if there is one.
+/// Marks each malformed value that the log does not have too, and replaces it by the last well-formed version, if any.
 pub(crate) fn check(records: &Records, result: &mut Account<'_>) -> Result<(), Error> {
     let mut malformed: HashMap<KeyId, (RecordId, Vec<RecordId>)> = HashMap::new();
     for id in result.existing().filter_map(|version| version.record) {
