@@ -28,7 +28,7 @@ pub use self::report::{Finding, Report, Status, Step};
 pub struct Options {
     /// Leaves out the checks whose cost grows with the store: hashes, usage, leases and recent changes.
     pub quick: bool,
-    /// Sends no test request through the raft log.
+    /// Sends no request through the raft log. Members that answer only at advertised URLs then stay unverified.
     pub read_only: bool,
     /// Also sends the password or token to advertised URLs that no CA file verifies, as `--cluster` does in other commands.
     pub cluster: bool,
@@ -68,7 +68,13 @@ impl Examination {
             Some(migration) => migration::report(&cluster, migration, findings),
             None => Report::new(findings),
         };
-        Examination { report: Report { denied: cluster.has_denied_checks(), ..report }, cluster }
+        let report = Report {
+            denied: cluster.has_denied_checks(),
+            unseen: cluster.unseen(),
+            lacks_member_list: cluster.listed.is_empty(),
+            ..report
+        };
+        Examination { report, cluster }
     }
 
     /// Writes the support bundle: gzipped JSON without values or credentials.

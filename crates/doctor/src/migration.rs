@@ -193,14 +193,21 @@ fn steps(cluster: &Cluster, migration: &Migration) -> Vec<Step> {
     let mut etcd_members: Vec<&Member> = cluster.members.iter().filter(|member| member.is_etcd()).collect();
     // The leader goes last, so that leadership moves only once.
     etcd_members.sort_by_key(|member| member.leads());
-    let Some(last) = etcd_members.last() else { return Vec::new() };
+    if etcd_members.is_empty() {
+        return Vec::new();
+    }
+    // These commands may go to any member, but not to a server that may be of another cluster.
+    let at_member = |words: &str| {
+        let verified = etcd_members.iter().rfind(|member| cluster.is_verified(member.id));
+        verified.map_or_else(|| cluster.ctl(words), |member| cluster.ctl_at(member, words)).to_string()
+    };
     let mut steps = vec![
         step(
             "Install Dolmen on each machine, and check that its disk has free space for a second copy of the data."
                 .into(),
             String::new(),
         ),
-        step("Save a snapshot.".into(), cluster.ctl_at(last, "snapshot save before-dolmen.db").to_string()),
+        step("Save a snapshot.".into(), at_member("snapshot save before-dolmen.db")),
     ];
     for shadow in cluster.listed.iter().filter(|member| is_shadow(member)) {
         steps.push(step(
@@ -208,7 +215,7 @@ fn steps(cluster: &Cluster, migration: &Migration) -> Vec<Step> {
                 "Remove the shadow {}. From here on, name only other members in --endpoints.",
                 cluster.name(shadow.id)
             ),
-            cluster.ctl_at(last, &format!("member remove {:x}", shadow.id)).to_string(),
+            at_member(&format!("member remove {:x}", shadow.id)),
         ));
     }
     for member in etcd_members {

@@ -12,7 +12,7 @@ use dolmen_admin::v2::V2Api;
 use dolmen_cli::escape;
 use dolmen_cli::shell::Suggestion;
 use dolmen_client::{Cause, Certificate, Code, ConnectionReason, Error, Probe, Step, pb, text};
-use dolmen_host::address::{host, same_address};
+use dolmen_host::address::{host, is_same, same_address};
 use dolmen_proto::dolmen::v1;
 use dolmen_types::conditions::{Condition, Kind, Report};
 use dolmen_types::url::Parts;
@@ -42,6 +42,8 @@ pub enum Missing {
     ReadOnly,
     /// A load balancer or proxy gave the answer of another member.
     OtherMember,
+    /// The server may be of another cluster with the same ids.
+    Unverified,
     Failed(String),
 }
 
@@ -74,6 +76,7 @@ impl fmt::Display for Missing {
             Self::TooLarge => "too large to hash without pausing writes",
             Self::ReadOnly => "not tested",
             Self::OtherMember => "another member answered at its URL",
+            Self::Unverified => "may be of another cluster",
             Self::Failed(text) => text,
         })
     }
@@ -107,7 +110,7 @@ pub struct Cluster {
     pub discovered: Vec<String>,
     /// The other URLs that members advertise, by member id.
     pub advertised: Vec<(u64, Contact)>,
-    /// The members that have a leader at their advertised URLs, but could not prove to be of this cluster.
+    /// The members that answer only at advertised URLs, without proof that those servers are of this cluster.
     pub unverified: Vec<u64>,
     /// The member list; empty if no member gave one.
     pub listed: Vec<pb::Member>,
@@ -156,6 +159,7 @@ pub struct Peer {
     pub has_other_scheme: bool,
     /// The address from which this machine connects to the peer, if the member list could not be fetched.
     pub source: Option<std::net::IpAddr>,
+    /// An advertised URL that only this peer has, on the host of its peer URL.
     pub client_url: Option<String>,
     /// `None` if this could not be read from the peer's client port.
     pub has_leader: Option<bool>,
@@ -164,6 +168,16 @@ pub struct Peer {
 impl Peer {
     pub fn name(&self) -> String {
         if self.listed.name.is_empty() { format!("{:x}", self.listed.id) } else { escape::name(&self.listed.name) }
+    }
+
+    /// The name of the peer, if commands for it must run on its own machine.
+    pub fn machine(&self) -> Option<String> {
+        self.client_url.is_none().then(|| self.name())
+    }
+
+    /// [`Peer::machine`] as the end of a sentence; empty if commands can run here.
+    pub fn place(&self) -> String {
+        self.machine().map(|name| format!(" on the machine of {name}")).unwrap_or_default()
     }
 
     /// Whether a connection with TLS is made, and then ended by either side.
@@ -259,6 +273,14 @@ impl Contact {
         };
         started(self).zip(started(other)).is_some_and(|(one, other)| (one - other).abs() > 1.0)
             || urls(self).zip(urls(other)).is_some_and(|(one, other)| one != other)
+    }
+
+    /// Whether the server here has a leader, if it tells.
+    pub fn has_leader(&self) -> Option<bool> {
+        let identity = self.identity.as_ref()?;
+        let leader = identity.status.as_ref().map(|it| it.leader).or(self.conditions.as_ref().map(|it| it.leader));
+        let by_metrics = || Some(identity.metrics.as_ref().ok()?.sum("etcd_server_has_leader", &[])? > 0.0);
+        leader.ok().map(|leader| leader != 0).or_else(by_metrics)
     }
 
     /// The id of the cluster that answers here.
@@ -546,7 +568,7 @@ impl Member {
 /// What is known of a member in the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// The member answered, or another member is connected to it.
+    /// The member answered and is verified, or such a member is connected to it.
     Up,
     Down,
     NeverStarted,
@@ -559,14 +581,80 @@ impl Cluster {
         words.split(' ').fold(self.ctl.clone(), Suggestion::arg)
     }
 
-    /// A suggested command for one member.
+    /// A suggested command at the URL where a member answered. One that changes the member needs [`Cluster::ctl_on`].
     pub fn ctl_at(&self, member: &Member, words: &str) -> Suggestion {
-        let command = self.ctl(words).instead("endpoints", &member.url);
+        self.ctl_with_endpoint(&member.url, words)
+    }
+
+    /// A suggested command whose only endpoint is `url`.
+    pub fn ctl_with_endpoint(&self, url: &str, words: &str) -> Suggestion {
+        let command = self.ctl(words).instead("endpoints", url);
         // `--discovery-srv` overrides the endpoints. It is set to an empty value rather than omitted, because its
         // environment variable may be exported.
         let carried = self.ctl.to_string();
         let discovers = carried.contains("--discovery-srv=") || carried.contains("_DISCOVERY_SRV=");
         if discovers { command.instead("discovery-srv", "") } else { command }
+    }
+
+    /// A suggested command that must reach this member and no other. It runs at [`Cluster::machine_for`] the member.
+    pub fn ctl_on(&self, member: &Member, words: &str) -> Suggestion {
+        if self.has_own_url(member) { self.ctl_at(member, words) } else { local_ctl(words) }
+    }
+
+    /// The name of the member, if commands for it must run on its own machine.
+    pub fn machine_for(&self, member: &Member) -> Option<String> {
+        (!self.has_own_url(member)).then(|| member.name.clone())
+    }
+
+    /// Whether the URL at which a member answered leads to no other server. A named endpoint that the member does not
+    /// advertise may be a load balancer.
+    fn has_own_url(&self, member: &Member) -> bool {
+        if !self.is_verified(member.id) {
+            return false;
+        }
+        if self.listed.len() == 1 || self.local.as_ref().is_some_and(|local| local.setup.serves(&member.url)) {
+            return true;
+        }
+        let advertisers = self.listed.iter().filter(|it| it.client_ur_ls.iter().any(|url| is_same(url, &member.url)));
+        match advertisers.map(|listed| listed.id).collect::<Vec<_>>()[..] {
+            [] => self.named.iter().all(|named| named.url != member.url),
+            [only] => only == member.id,
+            _ => false,
+        }
+    }
+
+    /// Whether the answers under this id, if there are any, are known to come from this cluster.
+    pub fn is_verified(&self, id: u64) -> bool {
+        !self.unverified.contains(&id)
+    }
+
+    /// The members that answered at a named endpoint, or have proven to be of this cluster.
+    pub fn verified_members(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| self.is_verified(member.id))
+    }
+
+    /// The verified members' connections to a member, as far as they report them.
+    fn links_to(&self, id: u64) -> Vec<Link> {
+        self.verified_members().filter_map(|observer| observer.link(id).ok()).collect()
+    }
+
+    /// Discards the unverified servers that have a leader, although no verified member is connected to them. They are
+    /// another cluster, or the other side of a partition.
+    pub fn discard_unconnected_servers(&mut self) {
+        let is_apart = |member: &&Member| {
+            let links = self.links_to(member.id);
+            let is_unconnected = !links.is_empty() && links.iter().all(|link| *link == Link::Down);
+            !self.is_verified(member.id) && member.has_leader() == Ok(true) && is_unconnected
+        };
+        let apart: Vec<u64> = self.members.iter().filter(is_apart).map(|member| member.id).collect();
+        self.members.retain(|member| !apart.contains(&member.id));
+    }
+
+    /// The names of the members that serve clients, but were not examined, or not verified.
+    pub fn unseen(&self) -> Vec<String> {
+        let serving = self.listed.iter().filter(|listed| !listed.client_ur_ls.is_empty());
+        let unseen = serving.filter(|listed| self.verified_members().all(|member| member.id != listed.id));
+        unseen.map(|listed| self.name(listed.id)).collect()
     }
 
     pub fn member(&self, id: u64) -> Option<&Member> {
@@ -587,9 +675,9 @@ impl Cluster {
         self.has_refused(&Missing::Denied) || self.has_refused(&Missing::NeedsLogin)
     }
 
-    /// The member used for cluster-wide checks: the leader, or else the first member.
+    /// The member used for cluster-wide checks: the leader, or else the first member. It is verified.
     pub fn main(&self) -> Option<&Member> {
-        self.members.iter().find(|member| member.leads()).or(self.members.first())
+        self.verified_members().find(|member| member.leads()).or(self.verified_members().next())
     }
 
     /// The members that answered, except those that run etcd.
@@ -626,13 +714,13 @@ impl Cluster {
         named.chain(self.advertised.iter().filter(|(id, _)| *id == member.id).map(|(_, contact)| contact))
     }
 
-    /// Whether a member is running. One that doctor cannot reach may still be healthy, so its peers' connections to it
-    /// decide.
+    /// Whether a member is running. One that doctor cannot reach or verify may still be healthy, so its peers'
+    /// connections to it decide.
     pub fn presence(&self, member: &pb::Member) -> Presence {
-        if self.member(member.id).is_some() {
+        if self.member(member.id).is_some() && self.is_verified(member.id) {
             return Presence::Up;
         }
-        let links: Vec<Link> = self.members.iter().filter_map(|observer| observer.link(member.id).ok()).collect();
+        let links = self.links_to(member.id);
         // Peers take some seconds to disconnect from a member that hangs. A missing response could also be a proxy's
         // fault, so it counts only if the cluster has stalled or another member's advertised URL works.
         let answers = |other: &pb::Member| self.contacts(other).any(|contact| contact.member_id() == Some(other.id));
@@ -647,6 +735,16 @@ impl Cluster {
             false => Presence::Down,
         }
     }
+}
+
+/// A suggested command for another machine, which reaches the member there. `words` is split at blanks.
+pub fn local_ctl(words: &str) -> Suggestion {
+    words.split(' ').fold(Suggestion::elsewhere("dolmen ctl"), Suggestion::arg).switch("local")
+}
+
+/// Whether a URL means the machine that uses it: it is local, or has a wildcard address.
+pub fn is_relative_to_machine(url: &str) -> bool {
+    is_local(url) || host(url).is_empty() || host(url).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
 /// Whether only the same machine can connect to a URL.

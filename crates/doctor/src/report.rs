@@ -66,6 +66,12 @@ pub struct Report {
     /// Whether a member has denied calls, so that the report may lack problems.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub denied: bool,
+    /// The names of the members that were not examined, or not verified. The findings say why.
+    #[serde(skip)]
+    pub unseen: Vec<String>,
+    /// Whether no member list was obtained, so that `unseen` may lack members.
+    #[serde(skip)]
+    pub lacks_member_list: bool,
     /// The steps of the migration, if it can begin.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Step>,
@@ -79,7 +85,15 @@ impl Report {
     pub(super) fn new(mut findings: Vec<Finding>) -> Report {
         findings.sort_by_key(|finding| finding.status);
         let status = findings.first().map_or(Status::Fail, |worst| worst.status);
-        Report { status, findings, denied: false, steps: Vec::new(), conditions: Vec::new() }
+        Report {
+            status,
+            findings,
+            denied: false,
+            unseen: Vec::new(),
+            lacks_member_list: false,
+            steps: Vec::new(),
+            conditions: Vec::new(),
+        }
     }
 }
 
@@ -135,6 +149,15 @@ impl Verdict {
 
     pub fn command(self, command: impl ToString) -> Verdict {
         Verdict { command: command.to_string(), ..self }
+    }
+
+    /// As [`Verdict::command`], unless the command must run on the machine of the named member. Then it is shown as
+    /// evidence, so that it is not pasted here.
+    pub fn command_on(self, machine: Option<String>, command: impl ToString) -> Verdict {
+        match machine {
+            Some(name) => self.evidence([format!("to be run on the machine of {name}: {}", command.to_string())]),
+            None => self.command(command),
+        }
     }
 
     /// The first of the worst verdicts, with the other problems as evidence. If all pass, the summary is

@@ -23,6 +23,11 @@ pub fn is_same(one: &str, other: &str) -> bool {
     host_and_port(one) == host_and_port(other) && is_tls(one).zip(is_tls(other)).is_none_or(|(a, b)| a == b)
 }
 
+/// Whether two endpoints have the same host, where `localhost` and wildcards mean `127.0.0.1`.
+pub fn same_host(one: &str, other: &str) -> bool {
+    host_and_port(one).0.eq_ignore_ascii_case(host_and_port(other).0)
+}
+
 /// Whether the endpoint's host is a name other than `localhost`.
 pub fn has_domain(endpoint: &str) -> bool {
     host_and_port(endpoint).0.parse::<IpAddr>().is_err()

@@ -26,7 +26,9 @@ pub fn links(cluster: &Cluster) -> Option<Verdict> {
     let mut running: Vec<_> = cluster.listed.iter().filter(|listed| cluster.presence(listed) == Presence::Up).collect();
     // A member that has lost its files disconnects from its peers on purpose. `reach.suspended` reports that.
     running.retain(|listed| !cluster.member(listed.id).is_some_and(is_suspended));
-    let members = cluster.members.iter().filter(|member| running.len() > 1 && !is_suspended(member));
+    let is_running =
+        |member: &Member| cluster.is_verified(member.id) || running.iter().any(|listed| listed.id == member.id);
+    let members = cluster.members.iter().filter(|it| running.len() > 1 && is_running(it) && !is_suspended(it));
     check_members(members, "whether the members are connected", "The members that answer are connected.", |member| {
         let mut verdicts = Vec::new();
         for other in running.iter().filter(|other| other.id != member.id) {

@@ -15,6 +15,8 @@ use crate::report::{Status, Verdict};
 /// Doctor warns from this number of unclean starts within an hour.
 const MIN_UNCLEAN_STARTS: u64 = 3;
 
+const NAME_MEMBERS: &str = "Name every member in --endpoints, or run doctor on a member's machine.";
+
 pub const CHOOSE_SIDE: &str = "Delete nothing yet: each side may hold acknowledged writes that the other \
      lacks. Stop the clients, and save a snapshot of each side. Decide which side to keep, and copy the \
      missing writes to it. Only then stop the members of the other side, and add them again with empty \
@@ -199,12 +201,14 @@ pub fn unstarted(cluster: &Cluster) -> Option<Verdict> {
 }
 
 pub fn down(cluster: &Cluster) -> Option<Verdict> {
-    check_cluster("whether every member runs", || {
+    let verdict = check_cluster("whether every member runs", || {
         let verdicts = cluster.list()?.iter().filter_map(|member| {
             let name = cluster.name(member.id);
             match cluster.presence(member) {
                 Presence::NeverStarted => None,
-                Presence::Up if cluster.member(member.id).is_some() => Some(Verdict::pass(format!("{name}: answers"))),
+                Presence::Up if cluster.verified_members().any(|verified| verified.id == member.id) => {
+                    Some(Verdict::pass(format!("{name}: answers")))
+                }
                 Presence::Up => Some(Verdict::pass(format!("{name}: other members are connected to it"))),
                 Presence::Unknown => Some(Verdict::unknown(format!("Cannot tell whether {name} runs."))),
                 Presence::Down if is_shadow(member) && member.is_learner => Some(
@@ -217,12 +221,28 @@ pub fn down(cluster: &Cluster) -> Option<Verdict> {
             }
         });
         Ok(Verdict::worst(verdicts, "Every member that has started is running."))
-    })
+    })?;
+    // The default report shows an unknown result only if it has a fix. `reach.login` has the fix for a refusal.
+    let needs_members = verdict.status == Status::Unknown && !cluster.has_denied_checks();
+    Some(if needs_members { verdict.fix(NAME_MEMBERS) } else { verdict })
+}
+
+/// Says that a server answers under the id of `member`, if it could not be verified.
+fn unverified_answer(cluster: &Cluster, member: &pb::Member) -> Option<String> {
+    let mut contacts = cluster.contacts(member).filter(|_| !cluster.is_verified(member.id));
+    let contact = contacts.find(|contact| contact.member_id() == Some(member.id))?;
+    let leader = match contact.has_leader() {
+        Some(true) => " and has a leader",
+        Some(false) => " and has no leader",
+        None => "",
+    };
+    let (url, name) = (&contact.url, cluster.name(member.id));
+    Some(format!("the server at {url} answers as {name}{leader}, but may be of another cluster with the same ids"))
 }
 
 fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
     let is_connected_to = cluster.contacts(member).any(|contact| contact.is_silent());
-    let mut errors = cluster.members.iter().filter_map(|observer| observer.dial_error(member.id));
+    let mut errors = cluster.verified_members().filter_map(|observer| observer.dial_error(member.id));
     let responds = errors.any(|error| {
         matches!(error.reason, Reason::Certificate | Reason::OwnCertificate | Reason::Protocol | Reason::Version)
     });
@@ -245,6 +265,11 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
     {
         Verdict::fail(format!("{name} hangs: it accepts connections but does not answer."))
             .fix("Read its log, check its disk, and restart it.")
+    } else if !cluster.is_verified(member.id) {
+        Verdict::fail(format!("{name} is down, or cut off from the members that are known to run.")).fix(
+            "Run doctor on its machine, or name it in --endpoints if that server is yours. If it runs, check that it \
+             listens at its peer URL, and check the firewalls. Otherwise start it.",
+        )
     } else {
         Verdict::fail(format!("{name} is down, or cut off from the members that answer.")).fix(
             "Start it or repair its network. Before you replace it, confirm that it is stopped and \
@@ -252,12 +277,13 @@ fn is_down(cluster: &Cluster, member: &pb::Member, name: &str) -> Verdict {
         )
     };
     let failures = cluster.contacts(member).filter_map(|contact| contact.probe.failure.as_ref());
-    let cut_off = cluster.members.iter().filter(|observer| observer.link(member.id) == Ok(Link::Down));
+    let cut_off = cluster.verified_members().filter(|observer| observer.link(member.id) == Ok(Link::Down));
     let log = host::log_hint(cluster, |local| {
         let own = local.urls("initial-advertise-peer-urls");
         member.peer_ur_ls.iter().any(|url| own.iter().any(|own| url == own))
     });
     verdict
+        .evidence(unverified_answer(cluster, member))
         .evidence(failures.map(|failure| format!("{}: {}", failure.error.endpoint, failure.error.text)))
         .evidence(cut_off.map(|observer| match observer.dial_error(member.id) {
             Some(error) => quote(cluster, observer, error),
@@ -319,8 +345,19 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
         let evidence = [format!("running voting members: {running} of {voters}; a quorum is {majority}")];
         if running < majority {
             let verdict = Verdict::fail("The cluster has lost its quorum.").evidence(evidence);
+            let lost_voters = with_presence(cluster, Presence::Down).filter(|member| !member.is_learner);
+            let unverified: Vec<String> = lost_voters.filter_map(|member| unverified_answer(cluster, member)).collect();
             return Ok(Some(if cluster.members.iter().any(is_suspended) {
                 verdict.fix("Begin with the members that serve no clients, and start those that are missing.")
+            } else if !unverified.is_empty() {
+                Verdict::fail("The members that are known to run have no quorum; the others may be running.")
+                    .evidence(verdict.evidence)
+                    .evidence(unverified)
+                    .fix(
+                        "Run doctor on the other machines. Start the members that are stopped, and repair the \
+                         network to those that run: they may still accept writes. Only if you have confirmed that \
+                         they are lost, see the guide \"Recover from a lost quorum\".",
+                    )
             } else if let Some(reset) = host::reset_hint(cluster) {
                 verdict.fix(format!("Start the missing members, or repair the network. If they are lost, {reset}."))
             } else if cluster.members.iter().any(Member::is_etcd) {
@@ -347,7 +384,7 @@ pub fn quorum(cluster: &Cluster) -> Option<Verdict> {
         if with_presence(cluster, Presence::Unknown).any(|member| !member.is_learner) {
             return Err(Missing::Failed("not every member is known to be running".to_owned()));
         }
-        if !cluster.members.iter().any(|member| member.has_leader() == Ok(true)) {
+        if !cluster.verified_members().any(|member| member.has_leader() == Ok(true)) {
             return Err(Missing::Failed("enough members run, but none is known to have a leader".to_owned()));
         }
         let verdict = match running - majority {

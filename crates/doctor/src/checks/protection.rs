@@ -42,7 +42,7 @@ fn position(member: &Member, repository: &BackupRepository) -> usize {
 
 /// A command of `backup` for one member and repository.
 fn command(cluster: &Cluster, member: &Member, words: &str, repository: &BackupRepository) -> String {
-    let command = cluster.ctl_at(member, words).top_level();
+    let command = cluster.ctl_on(member, words).top_level();
     if position(member, repository) == 0 { command } else { command.flag("repo", &repository.url) }.to_string()
 }
 
@@ -118,13 +118,15 @@ pub fn backups(cluster: &Cluster) -> Option<Verdict> {
             Verdict::fail(format!("{} cannot back up to {}.", member.name, repository.url))
                 .evidence([&repository.error])
                 .fix("Fix the cause of the error, and then make a backup.")
-                .command(command(cluster, member, "backup now", repository))
+                .command_on(cluster.machine_for(member), command(cluster, member, "backup now", repository))
         });
     let newest = best(cluster, |repository| (repository.newest.as_ref().map(|base| base.time), !repository.unknown));
     let aged = newest.map(|(member, repository)| {
         let (url, now) = (&repository.url, member.time(cluster.now));
         let make = |summary| {
-            Verdict::warn(summary).fix("Make a backup.").command(command(cluster, member, "backup now", repository))
+            Verdict::warn(summary)
+                .fix("Make a backup.")
+                .command_on(cluster.machine_for(member), command(cluster, member, "backup now", repository))
         };
         let Some(base) = &repository.newest else {
             return if repository.unknown || repository.running {
@@ -175,7 +177,7 @@ pub fn verification(cluster: &Cluster) -> Option<Verdict> {
                     .evidence([&repository.damage])
                     .fix("Make a new backup, and check the repository's storage. A lost base backup is reported until it is \
                          put back, or given up with `backup accept-loss`.")
-                    .command(command(cluster, member, "backup now", repository)),
+                    .command_on(cluster.machine_for(member), command(cluster, member, "backup now", repository)),
             )
         },
     );
@@ -212,7 +214,7 @@ pub fn drill(cluster: &Cluster) -> Option<Verdict> {
         Verdict::fail(format!("The last test restore from {} failed.", repository.url))
             .evidence([&repository.drill_error])
             .fix("Fix the cause of the error, and test again.")
-            .command(command(cluster, member, "backup drill", repository))
+            .command_on(cluster.machine_for(member), command(cluster, member, "backup drill", repository))
     });
     let newest = best(cluster, |repository| (repository.drill.map(|drill| drill.time), repository.newest.is_some()));
     let aged = newest.filter_map(|(member, repository)| {
@@ -256,7 +258,7 @@ pub fn old_backups(cluster: &Cluster) -> Option<Verdict> {
         let label = older_than(MAX_LABEL_AGE, "dolmen_backup_oldest_label_timestamp_seconds").map(|old| {
             Verdict::warn(format!("{url} keeps a labelled backup that is {old} old."))
                 .fix("If nobody needs it, leave it to the retention rules with `backup release`.")
-                .command(command(cluster, member, "backup list", repository))
+                .command_on(cluster.machine_for(member), command(cluster, member, "backup list", repository))
         });
         timeline.into_iter().chain(label).chain([Verdict::pass(url)])
     });

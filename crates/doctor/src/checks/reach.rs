@@ -12,7 +12,7 @@ use super::host::{diagnosis, explains, lacks_authority, log_hint};
 use super::machine::directories;
 use super::peers::TLS_MISMATCH;
 use super::{DAY, age, duration, quote};
-use crate::observations::{Cluster, Contact, Member, Missing, Presence, is_tls};
+use crate::observations::{Cluster, Contact, Member, Missing, Presence, is_tls, local_ctl};
 use crate::report::{Status, Verdict};
 
 const EXPIRY_WARNING: f64 = 21.0 * DAY;
@@ -93,11 +93,10 @@ fn explain(cluster: &Cluster, contact: &Contact) -> Option<(Stage, Verdict)> {
         // If a member advertises this URL, its port and scheme are probably right.
         _ if contact.closes_all || is_closed && cluster.listed.iter().any(|it| it.client_ur_ls.contains(url)) => (
             Stage::Answer,
-            format!(
-                "{url} closes new connections: it has probably reached its limit of connections or file descriptors."
-            ),
-            "If its log confirms that, find the clients that leak connections, or raise the limit (ulimit \
-             -n). Otherwise correct --advertise-client-urls.",
+            format!("{url} closes new connections."),
+            "If it is a load balancer or a forwarded port, check the members behind it. If it is a member, read its \
+             log: at its limit of connections or file descriptors, find the clients that leak connections, or raise \
+             the limit (ulimit -n). Otherwise correct the URL, or --advertise-client-urls.",
         ),
         (Step::Tls, _) if TLS_MISMATCH.iter().any(|pattern| detail.contains(pattern)) => (
             Stage::Tls,
@@ -360,7 +359,7 @@ fn advertised_url(cluster: &Cluster, member: &pb::Member, url: &str) -> Verdict 
                 .fix("Name every member in --endpoints, or allow a login at the advertised URLs.")
                 .command(cluster.ctl("doctor").top_level().switch("cluster"))
         }
-        None if cluster.unverified.contains(&member.id) => {
+        None if !cluster.is_verified(member.id) => {
             Verdict::unknown(format!("The server at {url} was examined as {name}, but may be of another cluster."))
                 .evidence([
                     "another cluster can have the same ids, and only a request through the log tells them apart",
@@ -493,13 +492,21 @@ pub fn suspended(cluster: &Cluster) -> Option<Verdict> {
     let verdicts = contacts.filter_map(|contact| {
         let (url, condition) = (&contact.url, contact.conditions.as_ref().ok()?.suspension()?);
         Some(if condition.kind == Kind::DataRemoved {
+            let is_proven = contact
+                .member_id()
+                .and_then(|id| cluster.member(id))
+                .is_some_and(|member| member.url == *url && cluster.is_verified(member.id));
+            let save = if is_proven || !is_unnamed(cluster, url) {
+                format!("`{}`", cluster.ctl_with_endpoint(url, "snapshot save FILE"))
+            } else {
+                format!("`{}` on its machine", local_ctl("snapshot save FILE"))
+            };
             Verdict::fail(format!(
                 "The data directory of the member at {url} was removed or replaced, so it serves no clients."
             ))
             .fix(format!(
                 "If it was moved, move it back. If the other members have a quorum, stop it and replace it. \
-                 Otherwise do not stop it yet, because it may have the only copy: run `{}`, and restore that.",
-                cluster.ctl("snapshot save FILE").instead("endpoints", url)
+                 Otherwise do not stop it yet, because it may have the only copy: run {save}, and restore that."
             ))
         } else {
             Verdict::fail(format!("The disk of the member at {url} is full, so it serves no clients."))

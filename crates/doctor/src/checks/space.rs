@@ -67,24 +67,31 @@ pub fn quota(cluster: &Cluster) -> Option<Verdict> {
         // etcd reports the space freed by a compaction only after the next write, and a member at its quota accepts no
         // writes.
         let is_just_compacted = compaction_target(member) == Ok(None);
+        let (machine, defrag) = (cluster.machine_for(member), cluster.ctl_on(member, "defrag"));
         Ok(if member.is_etcd() && is_just_compacted {
             verdict
                 .fix(
                     "Defragment; if the quota stays full, save a snapshot, delete keys and compact, or \
                      raise --quota-backend-bytes.",
                 )
-                .command(cluster.ctl_at(member, "defrag"))
-        } else if member.is_etcd() {
-            let compact = |target| {
-                format!(
-                    "{} && {}",
-                    cluster.ctl_at(member, &format!("compaction {target}")).switch("physical"),
-                    cluster.ctl_at(member, "defrag")
-                )
-            };
+                .command_on(machine, defrag)
+        } else if member.is_etcd() && compaction(cluster).is_some_and(|other| !other.command.is_empty()) {
+            // A second compaction at the same revision would fail.
             verdict
-                .fix("Save a snapshot, then delete keys, compact and defragment, or raise --quota-backend-bytes.")
-                .command(compaction_target(member).ok().flatten().map(compact).unwrap_or_default())
+                .fix("Compact as space.compaction shows, and then defragment, or raise --quota-backend-bytes.")
+                .command_on(machine, defrag)
+        } else if member.is_etcd() {
+            let verdict = verdict
+                .fix("Save a snapshot, then delete keys, compact and defragment, or raise --quota-backend-bytes.");
+            let Ok(Some(target)) = compaction_target(member) else { return Ok(verdict) };
+            let compact = cluster.ctl_on(member, &format!("compaction {target}")).switch("physical");
+            // The compaction is for the whole cluster, so only one member's command has it.
+            let first = cluster.members.iter().find(|other| other.is_etcd() && pressure(other) == pressure(member));
+            if first.is_some_and(|first| first.id == member.id) {
+                verdict.command_on(machine, format!("{compact} && {defrag}"))
+            } else {
+                verdict.command_on(machine, defrag)
+            }
         } else {
             verdict
                 .fix("Save a snapshot, then delete keys and compact, or raise --quota-backend-bytes.")
@@ -276,7 +283,7 @@ pub fn fragmentation(cluster: &Cluster) -> Option<Verdict> {
             }
             Ok(Verdict::new(status, format!("The database of {} is fragmented: {shown}.", member.name))
                 .fix("Defragment one member at a time; a member pauses while it is defragmented.")
-                .command(cluster.ctl_at(member, "defrag")))
+                .command_on(cluster.machine_for(member), cluster.ctl_on(member, "defrag")))
         },
     )
 }

@@ -13,7 +13,7 @@ use dolmen_types::conditions::{self, Kind, Reason};
 
 use super::*;
 use crate::host::LocalMember;
-use crate::observations::{Clock, Contact, Store, of_member};
+use crate::observations::{Clock, Contact, Identity, Store, of_member};
 use crate::report::{Report, Status};
 use crate::{Migration, migration};
 
@@ -708,4 +708,106 @@ fn the_reference_lists_every_check() {
     listed.sort_unstable();
     names.sort_unstable();
     assert_eq!(listed, names);
+}
+
+fn contact(url: &str, identity: Option<Identity>) -> Contact {
+    let (probe, conditions) = (Probe::default(), Err(Missing::Unsupported));
+    Contact { url: url.to_owned(), probe, cause: None, closes_all: false, conditions, identity }
+}
+
+fn finding(cluster: &Cluster, check: &str) -> Finding {
+    findings(cluster).into_iter().find(|finding| finding.check == check).unwrap()
+}
+
+/// Lets the second and third member answer only at their advertised URLs, without proof.
+fn unverified(cluster: &mut Cluster) {
+    for (listed, member) in cluster.listed.iter_mut().zip(&cluster.members).skip(1) {
+        listed.client_ur_ls = vec![member.url.clone()];
+        let identity =
+            Identity { status: member.status.clone(), list: member.list.clone(), metrics: member.metrics.clone() };
+        cluster.advertised.push((member.id, contact(&member.url, Some(identity))));
+        cluster.unverified.push(member.id);
+    }
+}
+
+#[test]
+fn unverified_servers_count_neither_as_running_nor_towards_a_quorum() {
+    for leader_of_others in [2, 0] {
+        let mut cluster = healthy();
+        status(&mut cluster, 0).leader = 0;
+        (1..3).for_each(|at| status(&mut cluster, at).leader = leader_of_others);
+        cluster.members[0].conditions.as_mut().unwrap().members =
+            [2, 3].map(|id| conditions::Member { id, ..Default::default() }).into();
+        unverified(&mut cluster);
+        cluster.discard_unconnected_servers();
+        assert_eq!(cluster.members.len(), if leader_of_others == 0 { 3 } else { 1 });
+        let report = Report::new(findings(&cluster));
+        assert!(first(&report).starts_with("fail members.down: m2 is down, or cut off"), "{report:?}");
+        assert!(report.findings[0].evidence[0].contains("may be of another cluster"));
+        assert!(!format!("{report:?}").contains("both are running"));
+        let quorum = finding(&cluster, "members.quorum");
+        assert_eq!((quorum.status, quorum.command.as_str()), (Status::Fail, ""));
+    }
+}
+
+#[test]
+fn members_that_are_unverified_or_out_of_reach_are_named() {
+    let mut cluster = healthy();
+    unverified(&mut cluster);
+    assert_eq!(cluster.unseen(), ["m2", "m3"]);
+    assert_eq!(finding(&cluster, "reach.advertised").status, Status::Unknown);
+    assert_eq!(finding(&cluster, "members.quorum").status, Status::Pass);
+    cluster.unverified.clear();
+    cluster.members.truncate(2);
+    assert_eq!(cluster.unseen(), ["m3"]);
+}
+
+#[test]
+fn a_missing_member_list_comes_with_a_fix() {
+    let down = finding(&Cluster { listed: Vec::new(), ..healthy() }, "members.down");
+    assert!(down.status == Status::Unknown && !down.fix.is_empty());
+}
+
+/// Makes all members etcd, with a quota that is full of old revisions.
+fn full_etcd(cluster: &mut Cluster) {
+    etcd(cluster);
+    cluster.store = None;
+    for at in 0..3 {
+        let status = status(cluster, at);
+        (status.db_size, status.db_size_in_use) = (1000, 1000);
+        status.header.as_mut().unwrap().revision = 1000;
+    }
+}
+
+#[test]
+fn a_compaction_is_suggested_once() {
+    let mut cluster = healthy();
+    full_etcd(&mut cluster);
+    assert_eq!(finding(&cluster, "space.compaction").command, "ctl compaction 900");
+    assert_eq!(finding(&cluster, "space.quota").command, "ctl defrag --endpoints=http://m1:1");
+}
+
+#[test]
+fn a_member_is_not_defragmented_through_a_balancer_or_an_unverified_url() {
+    let mut cluster = healthy();
+    full_etcd(&mut cluster);
+    unverified(&mut cluster);
+    cluster.members[0].url = "balancer:1".into();
+    cluster.named.push(contact("balancer:1", None));
+    let quota = finding(&cluster, "space.quota");
+    assert_eq!(quota.command, "");
+    for name in ["m1", "m2", "m3"] {
+        let line = format!("to be run on the machine of {name}: dolmen ctl defrag --local");
+        assert!(quota.evidence.contains(&line), "{quota:?}");
+    }
+}
+
+#[test]
+fn closed_connections_name_no_cause() {
+    let reason = dolmen_client::ConnectionReason::Protocol;
+    let error = dolmen_client::ConnectionError { endpoint: String::new(), reason, text: "EOF".into() };
+    let failure = Some(dolmen_client::StepFailure { step: dolmen_client::Step::Http2, error });
+    let closing = Contact { probe: Probe { failure, ..Probe::default() }, closes_all: true, ..contact("a:1", None) };
+    let cluster = Cluster { named: vec![closing], ..Cluster::default() };
+    assert_eq!(finding(&cluster, "reach.answer").summary, "a:1 closes new connections.");
 }

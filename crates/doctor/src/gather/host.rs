@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dolmen_admin::metrics::Metrics;
 use dolmen_client::{Config, Page, Tls, get_page, probe_with_cause};
-use dolmen_host::address::address;
+use dolmen_host::address::{address, is_same, same_host};
 use dolmen_host::{Local, host_root};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -18,7 +18,7 @@ use crate::host::backups::{self, Repository};
 use crate::host::data::ListedMember;
 use crate::host::firewall::Firewall;
 use crate::host::runs::Logs;
-use crate::observations::{Connections, Contact, Missing, Observed, Peer, is_tls};
+use crate::observations::{Connections, Contact, Missing, Observed, Peer, is_relative_to_machine, is_tls};
 
 /// Timeouts for examining the machine, for an HTTP request, and for each probe that diagnoses a failed request.
 const FILES_TIMEOUT: Duration = Duration::from_millis(4500);
@@ -131,10 +131,18 @@ async fn ask_peer(listed: ListedMember, tls: Tls, client_tls: Option<Tls>) -> Pe
         failed = Some(contact(url.clone(), tls, RETRY_TIMEOUT).await);
     }
     let current = members.iter().flatten().find(|it| it.peer_urls.contains(&url)).cloned().unwrap_or(listed);
-    let client_url = current.client_urls.first().cloned();
-    let has_leader = has_leader(client_url.as_deref(), client_tls.as_ref()).await;
+    let client_url = own_client_url(&current, &url, members.as_deref().unwrap_or_default()).cloned();
+    let remote_url = current.client_urls.iter().find(|url| !is_relative_to_machine(url));
+    let has_leader = has_leader(client_url.as_ref().or(remote_url).map(String::as_str), client_tls.as_ref()).await;
     let source = failed.as_ref().and_then(|_| source_address(&url));
     Peer { listed: current, url, members, failed, has_other_scheme, source, client_url, has_leader }
+}
+
+/// A client URL of `peer` that is on the host of its peer URL, and that no other member advertises. Any other may lead
+/// to another cluster from here, and without a running member nothing can prove that it does not.
+fn own_client_url<'p>(peer: &'p ListedMember, peer_url: &str, members: &[ListedMember]) -> Option<&'p String> {
+    let others = || members.iter().filter(|other| other.id != peer.id).flat_map(|other| &other.client_urls);
+    peer.client_urls.iter().find(|url| same_host(url, peer_url) && !others().any(|other| is_same(other, url)))
 }
 
 /// The address that the routing table chooses for connections to a URL with an IP address. Sends no packet.
@@ -162,4 +170,26 @@ async fn try_api_server(setup: &Local) -> Vec<Contact> {
     let endpoints = server.endpoints.iter().take(MAX_CONTACTS);
     let attempts = endpoints.map(|url| contact(url.clone(), server.tls.clone(), CALL_TIMEOUT)).collect();
     all(attempts).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unshared_client_url_on_the_host_of_the_peer_url_is_the_peers_own() {
+        let listed = |id, url: &str| ListedMember { id, client_urls: vec![url.to_owned()], ..ListedMember::default() };
+        for (peer_url, client_url, expected) in [
+            ("http://10.0.0.2:2380", "http://10.0.0.2:2379", true),
+            ("http://127.0.0.1:22380", "http://localhost:22379", true),
+            ("http://10.0.0.2:2380", "http://localhost:22379", false),
+            ("http://10.0.0.2:2380", "http://0.0.0.0:22379", false),
+            ("http://10.0.0.2:2380", "http://172.17.0.2:2379", false),
+            ("http://127.0.1.2:2380", "http://localhost:22379", false),
+            ("http://127.0.0.1:22380", "http://127.0.0.1:2379", false),
+        ] {
+            let members = [listed(2, client_url), listed(3, "http://localhost:2379")];
+            assert_eq!(own_client_url(&members[0], peer_url, &members).is_some(), expected, "{peer_url} {client_url}");
+        }
+    }
 }

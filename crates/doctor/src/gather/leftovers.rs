@@ -6,11 +6,12 @@ use dolmen_admin::leftovers::may_be_leftover;
 use dolmen_admin::v2::{self, V2Api};
 
 use super::{CALL_TIMEOUT, Session, all};
-use crate::observations::{Member, Observed};
+use crate::observations::{Cluster, Member, Observed};
 
-pub async fn users(session: &Session, members: &[Member]) -> Vec<String> {
+pub async fn users(session: &Session, cluster: &Cluster) -> Vec<String> {
     // `Describe` succeeds only for root, so the following calls will not be denied.
-    let Some(member) = members.iter().find(|it| it.describe.is_ok() && it.read.is_ok() && !it.is_learner()) else {
+    let Some(member) = cluster.verified_members().find(|it| it.describe.is_ok() && it.read.is_ok() && !it.is_learner())
+    else {
         return Vec::new();
     };
     let client = session.client(&member.url);

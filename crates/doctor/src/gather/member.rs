@@ -41,7 +41,15 @@ const VALUES: [&str; 12] = [
     "peer-trusted-ca-file",
 ];
 
-pub async fn examine(session: Session, id: u64, name: String, contact: Contact, identity: Identity) -> Member {
+/// A server that is not verified gets only reads.
+pub async fn examine(
+    session: Session,
+    id: u64,
+    name: String,
+    contact: Contact,
+    identity: Identity,
+    is_verified: bool,
+) -> Member {
     let public = Session { skipped: contact.starting().map(|_| Missing::NotServing), ..session };
     let Contact { url, probe, mut conditions, .. } = contact;
     let (session, root) = (public.as_user(&conditions), public.as_root(&conditions));
@@ -70,6 +78,11 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         let is_timed = read.is_ok() && has_peers && !session.quick;
         (read, if is_timed { read_delays(&session, &client).await } else { Vec::new() })
     };
+    // Without conditions, as behind a balancer for gRPC alone, only this shows the member's connections.
+    let recent = async {
+        let call = || session.repeated(|| client.inspect_recent(v1::RecentRequest::default()));
+        own_page(id, call, |answer| Some(answer.header?.member_id)).await?.ok_or(Missing::OtherMember)
+    };
     let quotas = async {
         identity.metrics.as_ref().ok()?.sum("dolmen_prefix_quota_limit", &[])?;
         root.within(CALL_TIMEOUT, client.list_quotas()).await.ok()
@@ -90,11 +103,11 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
         // Request the status again, so that the indexes of all members are read at the same time.
         session.within(CALL_TIMEOUT, client.status()),
         describe,
-        session.within(CALL_TIMEOUT, client.inspect_recent(v1::RecentRequest::default())),
+        recent,
         root.within(CALL_TIMEOUT, client.backup_status(v1::BackupStatusRequest {})),
         session.within(QUORUM_TIMEOUT, client.history_coverage()),
         reads,
-        write(&session, &client, &identity, write_end),
+        write(&session, &client, &identity, is_verified, write_end),
         read_without_login(&public, &url, &probe),
         page("/debug/pprof/"),
         quotas,
@@ -116,7 +129,7 @@ pub async fn examine(session: Session, id: u64, name: String, contact: Contact, 
             .and_then(|report| if report.member_id == id { Ok(report) } else { Err(Missing::OtherMember) }),
         write,
         describe,
-        recent: of_member(id, recent, |answer| answer.header),
+        recent,
         backups: of_member(id, backups, |answer| answer.header),
         coverage,
         read: of_member(id, read, |answer| answer.header).map(drop),
@@ -169,12 +182,21 @@ async fn read_delays(session: &Session, client: &Client) -> Vec<f64> {
 }
 
 /// Sends a request through the log that changes nothing: on an idle cluster, nothing else shows that writes would fail.
-async fn write(session: &Session, client: &Client, identity: &Identity, end: Instant) -> Observed<()> {
+async fn write(
+    session: &Session,
+    client: &Client,
+    identity: &Identity,
+    is_verified: bool,
+    end: Instant,
+) -> Observed<()> {
     if session.read_only {
         return Err(Missing::ReadOnly);
     }
     if identity.status.as_ref()?.leader == 0 {
         return Err(Missing::Failed(text::NO_LEADER.to_owned()));
+    }
+    if !is_verified {
+        return Err(Missing::Unverified);
     }
     let session = Session { end, ..session.clone() };
     let is_dolmen = identity.metrics.as_ref().ok().is_none_or(|metrics| is_from_dolmen(metrics));

@@ -37,6 +37,8 @@ const TOTAL_TIMEOUT: Duration = Duration::from_millis(8500);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for connecting, for logging in, and for a call that needs no quorum.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a call is made that a load balancer may have passed to a dead member.
+const BALANCER_ATTEMPTS: usize = 4;
 /// The most advertised URLs that are tried.
 const MAX_ADVERTISED: usize = 64;
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -87,6 +89,23 @@ impl Session {
         }
         let outcome = tokio::time::timeout_at(self.end.min(Instant::now() + limit), work).await;
         outcome.map_err(|_| Missing::Timeout)?.map_err(Into::into)
+    }
+
+    /// Makes a call that needs no quorum, and repeats it if it fails: a load balancer may choose another member.
+    async fn repeated<T, F: Future<Output = Result<T, dolmen_client::Error>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Observed<T> {
+        let attempts = async {
+            for _ in 1..BALANCER_ATTEMPTS {
+                match call().await {
+                    Err(error) if matches!(error.code(), Code::Unavailable | Code::Internal | Code::Unknown) => {}
+                    outcome => return outcome,
+                }
+            }
+            call().await
+        };
+        self.within(CALL_TIMEOUT, attempts).await
     }
 
     /// A session for calls that need a login. It skips calls that the member is known to deny, because operators alert
@@ -169,7 +188,7 @@ impl Session {
             let (client, user) = (self.client(&contact.url), self.as_user(&contact.conditions));
             let (status, list, mut metrics) = tokio::join!(
                 user.within(CALL_TIMEOUT, client.status()),
-                user.within(CALL_TIMEOUT, client.member_list(false)),
+                user.repeated(|| client.member_list(false)),
                 self.within(CALL_TIMEOUT, metrics::fetch(self.pages(&contact.url), &self.config)),
             );
             let reporter = contact.conditions.as_ref().ok().map(|report| report.member_id).filter(|id| *id != 0);
@@ -302,20 +321,23 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
     }
     cluster.listed = member_list(&cluster);
     cluster.advertised = advertised(&early, &cluster).await;
-    if !options.read_only {
-        disown_other_clusters(&early, &mut cluster).await;
-    }
+    verify_advertised(&early, &mut cluster).await;
 
     let session = Session { end, ..early };
     let found = answering(&cluster);
     let details = found.iter().map(|(id, contact, identity)| {
-        member::examine(session.clone(), *id, cluster.name(*id), contact.clone(), identity.clone())
+        let is_verified = cluster.is_verified(*id);
+        member::examine(session.clone(), *id, cluster.name(*id), contact.clone(), identity.clone(), is_verified)
     });
     let details = all(details.collect());
     let peer_ports = peer_ports::examine(&session, &cluster, &found);
-    let (mut members, (secrets, mut store), peer_ports) =
-        tokio::join!(details, store::examine(&session, &found, options.quick), peer_ports);
-    cluster.leftover_users = leftovers::users(&session, &members).await;
+    let verified: Vec<RespondingMember> = found.iter().filter(|(id, ..)| cluster.is_verified(*id)).cloned().collect();
+    let (members, (secrets, mut store), peer_ports) =
+        tokio::join!(details, store::examine(&session, &verified, options.quick), peer_ports);
+    cluster.members = members;
+    cluster.discard_unconnected_servers();
+    cluster.leftover_users = leftovers::users(&session, &cluster).await;
+    let mut members = std::mem::take(&mut cluster.members);
     if options.migration.is_some() {
         cluster.v2 = leftovers::v2_apis(&session, &members).await;
         let user = session.as_user(&Err(Missing::Unsupported));
@@ -324,6 +346,9 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
     }
     if let Some(store) = &mut store {
         store.hashes = store::hashes(&session, &members, options.migration.as_ref()).await;
+        for (_, hash) in store.hashes.iter_mut().filter(|(id, hash)| hash.is_ok() && !cluster.is_verified(*id)) {
+            *hash = Err(Missing::Unverified);
+        }
     }
     failed_calls::examine(&session, &mut members).await;
     if let Some(local) = &options.local {
@@ -376,31 +401,46 @@ async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)>
     all(visits).await
 }
 
-/// Discards the answers of servers at advertised URLs that have the ids of a member, but follow another log.
-async fn disown_other_clusters(session: &Session, cluster: &mut Cluster) {
+/// Tests the servers at advertised URLs that have the ids of a member. Discards the answers of those that follow
+/// another log, and marks those without a proof as unverified.
+async fn verify_advertised(session: &Session, cluster: &mut Cluster) {
     let party = |contact: &Contact| {
         let status = contact.identity.as_ref()?.status.clone().ok()?;
         Some(Party { client: session.client(&contact.url), status })
     };
     let known = of_first_cluster(cluster).filter_map(|contact| Some((party(contact)?, contact.conditions.is_ok())));
-    let Some((known, is_dolmen)) = known.max_by_key(|(it, _)| (it.status.leader != 0, !it.status.is_learner)) else {
-        return;
-    };
+    let known = known.max_by_key(|(it, _)| (it.status.leader != 0, !it.status.is_learner));
     let cluster_id = cluster.named.iter().find_map(Contact::cluster_id);
-    let alike =
-        cluster.advertised.iter_mut().filter(|(id, it)| it.member_id() == Some(*id) && it.cluster_id() == cluster_id);
-    let (parties, contacts): (Vec<_>, Vec<_>) =
-        alike.filter_map(|(_, contact)| Some((party(contact)?, contact))).unzip();
-    let has_leader: Vec<bool> = parties.iter().map(|party| party.status.leader != 0).collect();
-    let proof = async { Ok::<_, Missing>(prove(&known, is_dolmen, parties).await) };
-    let mut outcomes = session.within(CALL_TIMEOUT, proof).await.unwrap_or_default().into_iter();
-    for (contact, has_leader) in contacts.into_iter().zip(has_leader) {
+    let (mut parties, mut candidates) = (Vec::new(), Vec::new());
+    for (id, contact) in cluster.advertised.iter_mut().filter(|(id, contact)| has_ids(contact, *id, cluster_id)) {
+        match party(contact) {
+            Some(party) => {
+                parties.push(party);
+                candidates.push((*id, contact));
+            }
+            None => cluster.unverified.push(*id),
+        }
+    }
+    let outcomes = match known.filter(|_| !session.read_only) {
+        Some((known, is_dolmen)) => {
+            let proof = async { Ok::<_, Missing>(prove(&known, is_dolmen, parties).await) };
+            session.within(CALL_TIMEOUT, proof).await.unwrap_or_default()
+        }
+        None => Vec::new(),
+    };
+    let mut outcomes = outcomes.into_iter();
+    for (id, contact) in candidates {
         match outcomes.next() {
             Some(Outcome::Proven) => {}
             Some(Outcome::OtherCluster) => (contact.identity, contact.conditions) = (None, Err(Missing::OtherMember)),
-            Some(Outcome::Unknown(_)) | None => cluster.unverified.extend(contact.member_id().filter(|_| has_leader)),
+            Some(Outcome::Unknown(_)) | None => cluster.unverified.push(id),
         }
     }
+}
+
+/// Whether a server claims to be the member `id`, and names no other cluster.
+fn has_ids(contact: &Contact, id: u64, cluster_id: Option<u64>) -> bool {
+    contact.member_id() == Some(id) && contact.cluster_id().is_none_or(|own| Some(own) == cluster_id)
 }
 
 /// A member's id, the URL at which it responded, and its first responses.
@@ -409,9 +449,7 @@ type RespondingMember = (u64, Contact, Identity);
 /// One contact for each member of the cluster that answered.
 fn answering(cluster: &Cluster) -> Vec<RespondingMember> {
     let cluster_id = cluster.named.iter().find_map(Contact::cluster_id);
-    let genuine = cluster.advertised.iter().filter(|(id, contact)| {
-        contact.member_id() == Some(*id) && contact.cluster_id().is_none_or(|own| Some(own) == cluster_id)
-    });
+    let genuine = cluster.advertised.iter().filter(|(id, contact)| has_ids(contact, *id, cluster_id));
     let mut found: Vec<RespondingMember> = Vec::new();
     for contact in of_first_cluster(cluster).chain(genuine.map(|(_, contact)| contact)) {
         if let (Some(id), Some(identity)) = (contact.member_id(), &contact.identity)

@@ -65,6 +65,31 @@ pub struct OtherData {
     pub dir: String,
     /// A restore created this directory after the member's own directory was created.
     pub is_later_restore: bool,
+    /// The id of the member that has written its log.
+    pub owner: Option<u64>,
+    /// The membership in etcd's database, or else at the start of the log; empty if neither has it.
+    pub members: Vec<ListedMember>,
+}
+
+impl OtherData {
+    /// `own`: the member's own directory.
+    fn examine(dir: &Path, own: &Path) -> OtherData {
+        let oldest = log_files(&dir.join("member/wal")).into_iter().next();
+        let mut stored = Data {
+            database_bytes: dir.join("member/snap/db").metadata().ok().map(|file| file.len()),
+            is_from_dolmen: dir.join("member/store").exists(),
+            ..Data::default()
+        };
+        if stored.read(&dir.join("member/snap/db"), false).is_err() || stored.members.is_empty() {
+            stored.members = oldest.as_deref().map(super::wal::first_members).unwrap_or_default();
+        }
+        OtherData {
+            dir: dir.display().to_string(),
+            is_later_restore: is_later_restore(dir, own),
+            owner: oldest.as_deref().and_then(super::wal::owner),
+            members: stored.members,
+        }
+    }
 }
 
 impl Data {
@@ -79,10 +104,6 @@ impl Data {
             Holder::of(&locked, others, deadline)
         };
         let unused = nearby(dir).into_iter().filter(|other| holder(other).is_none());
-        let described = |other: PathBuf| OtherData {
-            is_later_restore: is_later_restore(&other, dir),
-            dir: other.display().to_string(),
-        };
         let has_log = !log_files(&wal).is_empty();
         let is_listed = std::fs::read_dir(&wal).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
         let mut data = Data {
@@ -92,7 +113,7 @@ impl Data {
             is_from_dolmen: dir.join("member/store").exists(),
             holder: holder(dir),
             misplaced: misplaced(&RealDisk, &Layout::new(dir, Some(&wal))),
-            others: unused.map(described).collect(),
+            others: unused.map(|other| OtherData::examine(&other, dir)).collect(),
             ..Data::default()
         };
         data.damage = match data.read(&database, is_stopped) {

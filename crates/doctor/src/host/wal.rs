@@ -13,6 +13,8 @@ use super::data::ListedMember;
 /// The owner is in the second record.
 const HEAD_BYTES: u64 = 4096;
 const MAX_BYTES: u64 = 64 << 20;
+/// How much of a file is searched for the members with which a cluster began.
+const FIRST_ENTRIES_BYTES: u64 = 1 << 20;
 
 /// The id of the member that wrote the WAL file.
 pub fn owner(file: &Path) -> Option<u64> {
@@ -27,8 +29,17 @@ pub fn owner(file: &Path) -> Option<u64> {
 
 /// The members that the entries in the WAL file add and do not remove.
 pub fn members(file: &Path) -> Vec<ListedMember> {
+    members_within(file, MAX_BYTES)
+}
+
+/// As [`members`], from the first entries only.
+pub fn first_members(file: &Path) -> Vec<ListedMember> {
+    members_within(file, FIRST_ENTRIES_BYTES)
+}
+
+fn members_within(file: &Path, limit: u64) -> Vec<ListedMember> {
     let mut members: Vec<ListedMember> = Vec::new();
-    scan(file, MAX_BYTES, |piece| {
+    scan(file, limit, |piece| {
         let Some(change) = membership_change(&piece) else { return };
         // A promotion has no URLs.
         let added = serde_json::from_slice::<ListedMember>(&change.context).ok().filter(|it| !it.peer_urls.is_empty());

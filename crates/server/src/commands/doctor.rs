@@ -141,16 +141,30 @@ fn create(path: &str) -> Result<File, Failure> {
     file.map_err(|error| Failure::io(golang::path_error("create", path, &error)))
 }
 
+/// The reasons why the report may lack problems.
+fn gaps(report: &Report) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if report.denied {
+        gaps.push("some checks were denied".to_owned());
+    }
+    if report.lacks_member_list {
+        gaps.push("the members could not be listed".to_owned());
+    }
+    if !report.unseen.is_empty() {
+        gaps.push(format!("{} could not be reached or verified", report.unseen.join(", ")));
+    }
+    gaps
+}
+
 /// The first line of the report.
 fn verdict(report: &Report) -> String {
     let number = |status| report.findings.iter().filter(|finding| finding.status == status).count();
     let first = report.findings.first().map_or("", |finding| &finding.summary);
+    let gaps = gaps(report).join(", and ");
     match (number(Status::Fail), number(Status::Warn)) {
-        (0, 0) if report.denied => {
-            "Not fully examined: some checks were denied. The others found no problems.".to_owned()
-        }
-        (0, warnings) if report.denied => {
-            format!("Not fully examined: some checks were denied. The others gave {}.", count(warnings, "warning"))
+        (0, 0) if !gaps.is_empty() => format!("Not fully examined: {gaps}. The other checks found no problems."),
+        (0, warnings) if !gaps.is_empty() => {
+            format!("Not fully examined: {gaps}. The other checks gave {}.", count(warnings, "warning"))
         }
         (0, 0) => "No problems found.".to_owned(),
         (0, 1) => "No failures, 1 warning.".to_owned(),

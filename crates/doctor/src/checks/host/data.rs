@@ -94,7 +94,7 @@ pub fn version(host: &Host) -> Option<Verdict> {
             format!("{install} the minor release that the other members run"),
         )
     } else if host.failed_for(Reason::HidesData, &["refusing to start an empty cluster"]) {
-        let other = data.others.first().map_or("the directory that the error names", |other| &other.dir);
+        let other = host.other_data().next().map_or("the directory that the error names", |other| &other.dir);
         (
             format!("refuses to bootstrap an empty cluster in {dir}, because there is data in {other}"),
             format!("Set {} to {other}", host.data_setting()),

@@ -8,7 +8,7 @@ use dolmen_host::start_failure::Reason;
 
 use crate::checks::{count, duration};
 use crate::host::LocalMember;
-use crate::host::data::ListedMember;
+use crate::host::data::{ListedMember, OtherData};
 use crate::host::log::Run;
 use crate::observations::{Cluster, Contact, Link, Member, Peer};
 use crate::report::Verdict;
@@ -151,6 +151,19 @@ impl<'c> Host<'c> {
     /// This member's entry in the member list in its own data directory.
     pub fn stored_entry(&self) -> Option<&'c ListedMember> {
         self.local.entry_in(&self.local.data.members)
+    }
+
+    /// The unused data directories nearby that may be this member's, the newest first.
+    pub fn other_data(&self) -> impl Iterator<Item = &'c OtherData> {
+        self.local.data.others.iter().filter(|other| !self.is_of_another_member(other))
+    }
+
+    /// Whether a member list, from that directory or from the peers, has both this member and the directory's owner.
+    fn is_of_another_member(&self, other: &OtherData) -> bool {
+        let Some(owner) = other.owner else { return false };
+        [&other.members[..], self.peer_member_list().unwrap_or_default()].into_iter().any(|list| {
+            list.iter().any(|listed| listed.id == owner) && self.local.entry_in(list).is_some_and(|own| own.id != owner)
+        })
     }
 
     /// Whether the member listens on the port of a URL. An advertised URL may belong to a proxy instead.

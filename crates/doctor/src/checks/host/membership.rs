@@ -123,10 +123,10 @@ pub fn lost_data(host: &Host) -> Option<Verdict> {
         "has lost its data: {} was emptied or rolled back after the member joined the cluster",
         host.data_dir()
     );
-    let moved =
-        host.local.data.others.first().map(|other| {
-            format!("If {} is its current data, point {} there. Otherwise:", other.dir, host.data_setting())
-        });
+    let moved = host
+        .other_data()
+        .next()
+        .map(|other| format!("If {} is its current data, point {} there. Otherwise:", other.dir, host.data_setting()));
     Some(match moved {
         Some(moved) => host.or_replace_data(host.fail(problem), &moved),
         None => host.replace_data(host.fail(problem), ""),
@@ -162,13 +162,12 @@ pub fn joining(host: &Host) -> Option<Verdict> {
     };
     if let Some(listed) = misspelled {
         let url = listed.peer_urls.join(",");
-        let update =
-            |peer| host.ctl_at(peer, &format!("member update {:x}", listed.id)).flag("peer-urls", &own).to_string();
-        return Some(
-            host.fail(format!("cannot join with the peer URL {own}, because the cluster expects a member at {url}"))
-                .fix(host.then_start(format!("Use that URL in {}, or correct it in the member list", host.file())))
-                .command(host.serving_peer().map(update).unwrap_or_default()),
-        );
+        let verdict = host
+            .fail(format!("cannot join with the peer URL {own}, because the cluster expects a member at {url}"))
+            .fix(host.then_start(format!("Use that URL in {}, or correct it in the member list", host.file())));
+        let Some(peer) = host.serving_peer() else { return Some(verdict) };
+        let update = host.ctl_at(peer, &format!("member update {:x}", listed.id)).flag("peer-urls", &own);
+        return Some(verdict.command_on(peer.machine(), update));
     }
     if host.entry_in_peer_list().is_none() {
         return Some(host.replace_data(host.fail("cannot join, because it was not added to the cluster"), ""));

@@ -81,7 +81,7 @@ pub fn diagnosis(host: &Host) -> Option<Verdict> {
 fn steps(host: &Host) -> Vec<String> {
     let (data, setting) = (&host.local.data, host.data_setting());
     let mut steps = vec!["If it had data, do not start it yet.".to_owned()];
-    steps.push(match data.others.first() {
+    steps.push(match host.other_data().next() {
         Some(other) => format!("If {} is its data, point {setting} there.", other.dir),
         None => format!("Check that its disks are mounted, and check {setting}."),
     });

@@ -40,7 +40,7 @@ pub fn foreign_address(host: &Host) -> Option<Verdict> {
         && listed.peer_urls.iter().any(|url| socket_address(url).is_some_and(|it| it.ip() == old))
     {
         let update = host.ctl_at(peer, &format!("member update {:x}", listed.id)).flag("peer-urls", "NEW_URL");
-        step += &format!(". Tell the other members with `{update}`");
+        step += &format!(". Tell the other members with `{update}`{}", peer.place());
     }
     Some(
         host.fail(format!("is set to listen on {old}, which is not an address of this machine"))
@@ -136,8 +136,11 @@ pub fn peer_url(host: &Host) -> Option<Verdict> {
     Some(match host.serving_peer() {
         _ if is_hidden || host.peer_url() == *url => verdict.fix(back),
         Some(peer) => verdict
-            .fix(format!("{back} If the new URL is intended, update the member list instead:"))
-            .command(host.ctl_at(peer, &format!("member update {:x}", listed.id)).flag("peer-urls", &host.peer_url())),
+            .fix(format!("{back} If the new URL is intended, update the member list instead{}.", peer.place()))
+            .command_on(
+                peer.machine(),
+                host.ctl_at(peer, &format!("member update {:x}", listed.id)).flag("peer-urls", &host.peer_url()),
+            ),
         None => verdict.fix(format!(
             "Changing the settings does not update the member list. {back} Do so on all members, and change one at \
              a time with `member update`. If the old URLs are gone, stop the others, {}.",

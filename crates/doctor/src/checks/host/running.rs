@@ -125,13 +125,13 @@ pub fn data(cluster: &Cluster) -> Option<Verdict> {
     if let Some(verdict) = data_outside_volumes(&host).or_else(unmounted) {
         return Some(verdict);
     }
-    let (dir, others) = (host.data_dir(), &host.local.data.others);
-    let (problem, other) = match others.iter().find(|other| other.is_later_restore) {
+    let dir = host.data_dir();
+    let (problem, other) = match host.other_data().find(|other| other.is_later_restore) {
         Some(other) => (format!("runs on {dir}, and not on the later restore in {}", other.dir), other),
         None => {
             let is_young = host.local.process.iter().all(|it| it.process.age_seconds < NEW_SECONDS);
             // Without a log there, the member still runs on files that were moved away.
-            let other = others.first().filter(|_| is_new && is_young && !host.local.data.lacks_log)?;
+            let other = host.other_data().next().filter(|_| is_new && is_young && !host.local.data.lacks_log)?;
             (format!("has bootstrapped an empty cluster in {dir}, while {} holds earlier data", other.dir), other)
         }
     };

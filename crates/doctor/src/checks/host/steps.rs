@@ -8,7 +8,7 @@ use dolmen_host::Supervisor;
 use super::member::Host;
 use crate::host::data::ListedMember;
 use crate::host::kubelet::{POD_LOGS, POD_PREFIX};
-use crate::observations::Peer;
+use crate::observations::{Peer, local_ctl};
 use crate::report::Verdict;
 
 impl Host<'_> {
@@ -117,9 +117,12 @@ impl Host<'_> {
         }
     }
 
-    /// A suggested command that uses `peer` as its endpoint.
+    /// A suggested command that reaches `peer`. It runs at [`Peer::machine`].
     pub fn ctl_at(&self, peer: &Peer, words: &str) -> Suggestion {
-        self.cluster.ctl(words).instead("endpoints", peer.client_url.as_deref().unwrap_or("ANOTHER_MEMBER"))
+        match &peer.client_url {
+            Some(url) => self.cluster.ctl_with_endpoint(url, words),
+            None => local_ctl(words),
+        }
     }
 
     /// The value of `--initial-cluster` with which the member joins these members.
@@ -154,13 +157,14 @@ impl Host<'_> {
         let add = self.ctl_at(peer, "member add").arg(self.own_name()).switch("learner");
         let add = add.flag("peer-urls", &self.peer_url());
         let entry = if self.peer_member_list().is_some() { self.entry_in_peer_list() } else { self.stored_entry() };
+        let place = peer.place();
         let (register, command) = match entry {
-            Some(added) if added.name.is_empty() => ("", String::new()),
+            Some(added) if added.name.is_empty() => (String::new(), None),
             Some(old) => (
-                "remove the member and add it again with the command shown, ",
-                format!("{} && {add}", self.ctl_at(peer, &format!("member remove {:x}", old.id))),
+                format!("remove the member and add it again with the command shown{place}, "),
+                Some(format!("{} && {add}", self.ctl_at(peer, &format!("member remove {:x}", old.id)))),
             ),
-            None => ("add the member with the command shown, ", add.to_string()),
+            None => (format!("add the member with the command shown{place}, "), Some(add.to_string())),
         };
         let steps = self.while_stopped(format!(
             "{} if it exists, {register}and in {} set {} to existing and {} to {}",
@@ -172,8 +176,12 @@ impl Host<'_> {
         ));
         let is_voter = entry.is_some_and(|added| added.name.is_empty() && !added.is_learner);
         let promote = self.ctl_at(peer, "member promote").arg(self.own_name());
-        let last = if is_voter { String::new() } else { format!(" When it has caught up, run `{promote}`.") };
-        verdict.fix(fix(format!("Let the member copy the data from the other members. {steps}{last}"))).command(command)
+        let last = if is_voter { String::new() } else { format!(" When it has caught up, run `{promote}`{place}.") };
+        let verdict = verdict.fix(fix(format!("Let the member copy the data from the other members. {steps}{last}")));
+        match command {
+            Some(command) => verdict.command_on(peer.machine(), command),
+            None => verdict,
+        }
     }
 
     /// Like `replace_data`, when `first` describes a fix that may keep the data. The command that replaces the member

@@ -9,7 +9,7 @@ use dolmen_host::{Local, Supervisor, Unit};
 use super::*;
 use crate::host::backups::{Backup, Repository};
 use crate::host::certificates::Credentials;
-use crate::host::data::ListedMember;
+use crate::host::data::{ListedMember, OtherData};
 use crate::host::files::{InaccessibleFile, User};
 use crate::host::log::Run;
 use crate::host::runs::Logs;
@@ -95,7 +95,7 @@ fn data_is_replaced_only_if_the_others_have_a_quorum() {
     let mut cluster = cluster(REFUSED, &["panic: freepages"], None);
     assert_says(&cluster, "delete nothing");
     cluster.connections.peers[0].has_leader = Some(true);
-    assert_says(&cluster, "member add default --learner");
+    assert_says(&cluster, "member add default --local --learner");
     assert_says(&cluster, "member promote default");
 }
 
@@ -399,5 +399,50 @@ fn a_changed_ca_file_is_the_cause_only_if_etcd_is_older_and_rejects_certificates
         own.tls.ca_file = Some("/pki/ca.crt".into());
         local.credentials.push(own);
         assert_eq!(finding(&cluster).summary.contains("not loaded the current /pki/ca.crt"), expected, "{changed_ago}");
+    }
+}
+
+/// The member has lost its data, and its peers m2 and m3 have a quorum.
+fn lost_data() -> Cluster {
+    let listed = |id: u64, name: &str| ListedMember {
+        id,
+        name: name.to_owned(),
+        peer_urls: vec![format!("http://{name}:2380")],
+        client_urls: vec!["http://localhost:2379".to_owned()],
+        is_learner: false,
+    };
+    let members = vec![listed(1, "default"), listed(2, "m2"), listed(3, "m3")];
+    let mut cluster = cluster(REFUSED, &[], None);
+    cluster.local.as_mut().unwrap().data.lacks_log = true;
+    for (peer, listed) in cluster.connections.peers.iter_mut().zip(&members[1..]) {
+        (peer.listed, peer.members, peer.failed) = (listed.clone(), Ok(members.clone()), None);
+    }
+    cluster
+}
+
+#[test]
+fn a_command_for_a_peer_without_its_own_url_runs_on_the_peers_machine() {
+    let mut cluster = lost_data();
+    assert_eq!(diagnosis(&cluster).unwrap().command, "");
+    assert_says(&cluster, "to be run on the machine of m2: dolmen ctl member remove 1 --local && ");
+    assert_says(&cluster, "member promote default --local` on the machine of m2.");
+    cluster.connections.peers[0].client_url = Some("http://m2:2379".to_owned());
+    assert!(diagnosis(&cluster).unwrap().command.contains("member remove 1 --endpoints=http://m2:2379"));
+}
+
+#[test]
+fn the_directory_of_another_member_is_not_suggested() {
+    for (owner, are_peers_down, is_suggested) in
+        [(1, false, true), (2, false, false), (1, true, true), (2, true, false)]
+    {
+        let mut cluster = lost_data();
+        let mut members = Vec::new();
+        for peer in cluster.connections.peers.iter_mut().filter(|_| are_peers_down) {
+            members = std::mem::replace(&mut peer.members, Err(Missing::Timeout)).unwrap();
+        }
+        let other = OtherData { dir: "/srv/other".to_owned(), is_later_restore: false, owner: Some(owner), members };
+        cluster.local.as_mut().unwrap().data.others.push(other);
+        let output = format!("{:?}", diagnosis(&cluster));
+        assert_eq!(output.contains("/srv/other"), is_suggested, "{output}");
     }
 }
