@@ -1,7 +1,7 @@
 //! How a call is made: connection, token, deadline and retries.
 
 use std::hash::{BuildHasher, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::config::{Config, DEFAULT_MAX_RECV_BYTES, DEFAULT_MAX_REQUEST_BYTES};
 use crate::dial::{Connection, Peer, Settings};
 use crate::error::{Error, text};
+use crate::login::{Credentials, Slot, Slots};
 use crate::pool::{Pool, SharedTls};
 use crate::streaming::{Opening, Requests, Streaming};
 use crate::wire::{
@@ -51,14 +52,14 @@ pub(crate) struct Core {
     require_leader: bool,
     /// The only endpoint must get neither password nor token: see [`Config::withholds_login`].
     withholds_login: bool,
+    slot: Arc<Slot>,
+    uses: Credentials,
 }
 
 struct Shared {
     config: Config,
     tls: SharedTls,
-    token: Mutex<Option<HeaderValue>>,
-    /// Held while a new token is fetched, so that many rejected calls fetch only one.
-    refreshing: tokio::sync::Mutex<()>,
+    slots: Slots,
 }
 
 /// A failed attempt.
@@ -104,8 +105,10 @@ impl Core {
         tls.check()?;
         let pool = Pool::new(&config.endpoints, tls.clone(), Settings::of(&config));
         let endpoints = config.endpoints.clone().into();
-        let refreshing = tokio::sync::Mutex::new(());
-        let shared = Arc::new(Shared { config, tls, token: Mutex::new(token), refreshing });
+        let slots = Slots::default();
+        let slot = Arc::clone(&slots.of_endpoints);
+        slot.set(token);
+        let shared = Arc::new(Shared { config, tls, slots });
         Ok(Core {
             shared,
             pool,
@@ -114,12 +117,14 @@ impl Core {
             patience: None,
             require_leader: false,
             withholds_login: false,
+            slot,
+            uses: Credentials::All,
         })
     }
 
     /// The configuration, and the current token.
     pub fn identity(&self) -> (&Config, Option<HeaderValue>) {
-        (&self.shared.config, self.shared.token.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        (&self.shared.config, self.token())
     }
 
     /// The endpoints, as configured.
@@ -132,12 +137,26 @@ impl Core {
         self.shared.config.dial_timeout
     }
 
-    /// A client of one endpoint, with its own connection and the shared token.
+    /// A client of one endpoint, with its own connection.
     pub fn at(&self, endpoint: &str) -> Core {
         let endpoints = vec![endpoint.to_owned()];
         let pool = Pool::new(&endpoints, self.shared.tls.clone(), Settings::of(&self.shared.config));
         let withholds_login = self.shared.config.withholds_login(endpoint);
-        Core { pool, endpoints: endpoints.into(), withholds_login, ..self.clone() }
+        let slot = match self.shared.config.endpoints.iter().any(|named| named == endpoint) {
+            true => Arc::clone(&self.shared.slots.of_endpoints),
+            false => self.shared.slots.at(endpoint),
+        };
+        Core { pool, endpoints: endpoints.into(), withholds_login, slot, ..self.clone() }
+    }
+
+    /// Limits the credentials that calls use.
+    pub fn using(&self, uses: Credentials) -> Core {
+        Core { uses: if self.uses == Credentials::None { Credentials::None } else { uses }, ..self.clone() }
+    }
+
+    /// The configured name and password, if this client may send them.
+    pub fn user(&self) -> Option<&(String, String)> {
+        self.shared.config.user.as_ref().filter(|_| self.uses == Credentials::All)
     }
 
     /// Bounds each call, including its retries. `None`: no bound.
@@ -436,12 +455,12 @@ impl Core {
     // ---- tokens ----
 
     fn credentials(&self) -> Option<(&str, &str)> {
-        let (name, password) = self.shared.config.user.as_ref()?;
+        let (name, password) = self.user()?;
         (!name.is_empty() && !password.is_empty()).then_some((name, password))
     }
 
     fn token(&self) -> Option<HeaderValue> {
-        self.shared.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.slots.token(&self.slot).filter(|_| self.uses != Credentials::None)
     }
 
     /// A call is refused rather than made without its token, because it would get an anonymous user's answer.
@@ -455,7 +474,7 @@ impl Core {
     /// Whether a rejected call may succeed with a new token, or when simply repeated. A token from the configuration is
     /// never renewed.
     pub fn renews_token_for(&self, error: &Error) -> bool {
-        if self.shared.config.token.is_some() {
+        if self.shared.config.token.is_some() || self.uses != Credentials::All {
             return false;
         }
         if error.is(text::USER_EMPTY) {
@@ -472,7 +491,7 @@ impl Core {
             return Err(Error::login_withheld(&self.endpoints[0]));
         }
         let refused = self.token();
-        let _refreshing = self.shared.refreshing.lock().await;
+        let _refreshing = self.slot.refreshing.lock().await;
         if self.token() != refused {
             return Ok(true);
         }
@@ -483,12 +502,15 @@ impl Core {
             Err(error) if error.is(text::AUTH_NOT_ENABLED) => None,
             Err(error) => return Err(error),
         };
-        *self.shared.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
+        self.slot.set(token);
         Ok(true)
     }
 
-    /// Logs a failed attempt.
+    /// Logs a failed attempt, unless it is an anonymous one, whose refusal is expected.
     fn log_failed_attempt(&self, method: &'static str, attempt: u32, failure: &Failure) {
+        if self.uses == Credentials::None {
+            return;
+        }
         let addresses = failure.peer.as_ref().and_then(|peer| peer.addresses.as_ref());
         tracing::debug!(
             pool = Arc::as_ptr(&self.pool) as usize,

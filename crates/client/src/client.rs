@@ -6,6 +6,7 @@ use dolmen_proto::{authpb, dolmen::v1, dolmen::v1 as history, etcdserverpb as pb
 use crate::call::{Core, Retry};
 use crate::config::Config;
 use crate::error::Error;
+use crate::login::Credentials;
 use crate::request::{Delete, Get, Put, Txn};
 use crate::streaming::Streaming;
 
@@ -252,12 +253,48 @@ impl Client {
     }
 
     /// This client restricted to one endpoint: for calls that ask a member about itself. It has its own connection and
-    /// shares the token. An invalid endpoint is reported when it is dialed.
+    /// shares the token. An invalid endpoint is reported when it is dialed. If the endpoint is not a configured one and
+    /// rejects the token, the login there counts for that endpoint alone.
     ///
     /// If the configuration [withholds its login](Config::withholds_login) from the endpoint, a call that would send
     /// the password or a token [fails](Error::is_login_withheld) instead.
     pub fn at(&self, endpoint: &str) -> Client {
         Client { core: self.core.at(endpoint) }
+    }
+
+    /// This client, where a rejected token fails the call. A login is an entry in the raft log.
+    pub fn without_login(&self) -> Client {
+        Client { core: self.core.using(Credentials::Token) }
+    }
+
+    /// This client, on the same connections, without password or token.
+    pub fn anonymous(&self) -> Client {
+        Client { core: self.core.using(Credentials::None) }
+    }
+
+    /// The ids of a server and its cluster, for which neither a login nor a quorum is needed.
+    ///
+    /// # Errors
+    /// The server does not answer, or tells them only to users, as a learner may.
+    pub async fn identify(&self) -> Result<pb::ResponseHeader, Error> {
+        let anonymous = self.anonymous();
+        let header = match anonymous.status().await {
+            Err(error) if error.connection().is_none() && !error.is_timeout() => {
+                anonymous.core.within_limit(anonymous.header_of_watch()).await?
+            }
+            status => status?.header,
+        };
+        header.ok_or_else(|| Error::client("the server does not tell its ids"))
+    }
+
+    /// Even the refusal of a watch has a header.
+    async fn header_of_watch(&self) -> Result<Option<pb::ResponseHeader>, Error> {
+        let (requests, mut responses) =
+            self.core.duplex::<pb::WatchRequest, pb::WatchResponse>("/etcdserverpb.Watch/Watch").await?;
+        let create = pb::WatchCreateRequest { key: dolmen_types::conditions::HEALTH_KEY.into(), ..Default::default() };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        requests.send(&pb::WatchRequest { request_union })?;
+        Ok(responses.next().await.transpose()?.and_then(|response| response.header))
     }
 
     /// This client with a time limit for each call, including retries. `None`: no limit. For response streams the limit

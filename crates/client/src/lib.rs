@@ -29,6 +29,7 @@ mod error;
 mod forward;
 mod https;
 mod lease;
+mod login;
 mod page;
 mod pager;
 mod pool;

@@ -44,6 +44,12 @@ impl Config {
             && self.endpoints.iter().any(|named| is_tls(named))
     }
 
+    /// Whether a server at `url` must have a certificate of the configured authority, and not just of a public one.
+    pub fn authenticates(&self, url: &str) -> bool {
+        let has_own_authority = self.tls.as_ref().is_some_and(|tls| tls.ca_file.is_some() && !tls.skip_verify);
+        has_own_authority && Endpoint::parse(url, true).tls
+    }
+
     /// Whether there is a password or token that `url` must not get, because it is a
     /// [TLS downgrade](Config::is_tls_downgrade).
     pub fn withholds_login(&self, url: &str) -> bool {
@@ -68,7 +74,7 @@ impl Client {
         if config.is_tls_downgrade(&self.endpoints()[0]) {
             return get(None).await;
         }
-        let Some((name, password)) = &config.user else { return get(token).await };
+        let Some((name, password)) = self.core.user() else { return get(token).await };
         // Without a token, the member would take the certificate's common name for the user.
         if token.is_some() {
             let page = get(token).await?;
