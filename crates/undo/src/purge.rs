@@ -100,6 +100,22 @@ impl Superseded {
     }
 }
 
+/// Whether a member has no earlier values of these keys, once it has finished the purges that it has begun.
+///
+/// # Errors
+/// Its history cannot be read.
+pub async fn has_forgotten(
+    (mut server, mut coverage): (Server, CoverageResponse),
+    keys: &(Bytes, Bytes),
+    timeout: Duration,
+) -> Result<bool, UndoError> {
+    while coverage.purges.iter().any(|purge| !purge.done) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        (server, coverage) = sources::coverage(server, timeout).await.map_err(UndoError::History)?;
+    }
+    Ok(Superseded::find(&server.client, keys).await?.keys.is_empty())
+}
+
 /// Whether a member is done; `None` if it did not understand the request.
 fn is_purged(coverage: &CoverageResponse, (key, range_end): &(Bytes, Bytes), last: i64) -> Option<bool> {
     let is_it = |purge: &&Purge| purge.key == key && purge.range_end == range_end && purge.revision > last;

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use dolmen_client::history::RecentRequest;
 use dolmen_client::{Client, Error, pb};
+use dolmen_types::conditions::Kind;
 use dolmen_types::quorum;
 
+use super::conditions::in_status;
 use super::leader::{Ready, Unready, best_successor, other_voters, reasons};
-use super::view::{Absence, Finder, Member, Server, SeveralClusters, View};
+use super::view::{Absence, Finder, Member, Server, SeveralClusters, View, all, cause, own_call};
 
 /// Number of entries that a member may lag behind and still confirm writes without delay.
 const MAX_LAG: u64 = 1000;
@@ -17,6 +20,8 @@ pub struct Drained {
     pub member: pb::Member,
     /// If the member was the leader: the id of the new one, and the response to the transfer.
     pub transfer: Option<(u64, pb::MoveLeaderResponse)>,
+    /// Two of the remaining voters run etcd, and so it is not known whether they reach each other.
+    pub has_unchecked_links: bool,
 }
 
 /// Why a member was not drained.
@@ -57,7 +62,7 @@ pub enum UnsafeToStop {
 /// # Errors
 /// Nothing was changed, unless the request for the transfer itself failed.
 pub async fn drain(client: &Client, name: &str, id: Option<u64>, limit: Duration) -> Result<Drained, DrainError> {
-    let view = Finder::new(client.clone(), limit).find().await.map_err(|absence| absence.error)?;
+    let mut view = Finder::new(client.clone(), limit).find().await.map_err(|absence| absence.error)?;
     let leader = confirmed_leader(&view, limit).await?;
     let Some(member) = find(&view.members, name, id) else {
         let members = view.members.into_iter().map(|member| member.listed).collect();
@@ -65,19 +70,54 @@ pub async fn drain(client: &Client, name: &str, id: Option<u64>, limit: Duration
     };
     let listed = member.listed.clone();
     if listed.is_learner {
-        return Ok(Drained { member: listed, transfer: None });
+        return Ok(Drained { member: listed, transfer: None, has_unchecked_links: false });
     }
+    let own_server = member.verified().cloned();
+    let shown_name = member.name();
+    refresh_voters(&mut view, listed.id, limit).await;
     let remaining = remaining_quorum(&listed, other_voters(&view, listed.id, limit).await)?;
+    let has_unchecked_links = remaining.iter().filter(|server| !server.is_dolmen).count() > 1;
     let Some(successor) = best_successor(remaining).filter(|_| listed.id == leader) else {
-        return Ok(Drained { member: listed, transfer: None });
+        return Ok(Drained { member: listed, transfer: None, has_unchecked_links });
     };
-    let server = member.verified().map_err(|absence: Absence| DrainError::Unknown {
+    let server = own_server.map_err(|absence: Absence| DrainError::Unknown {
         id: listed.id,
         name: listed.name.clone(),
-        unready: vec![(member.name(), Unready::Unknown(absence))],
+        unready: vec![(shown_name, Unready::Unknown(absence))],
     })?;
     let response = server.client.with_timeout(Some(limit)).move_leader(successor).await?;
-    Ok(Drained { member: listed, transfer: Some((successor, response)) })
+    Ok(Drained { member: listed, transfer: Some((successor, response)), has_unchecked_links })
+}
+
+/// Asks the verified voters other than `except` again, all at once. The statuses in a view may be seconds apart, which
+/// would look like lag in a busy cluster.
+async fn refresh_voters(view: &mut View, except: u64, limit: Duration) {
+    let is_other_voter = |member: &Member| member.listed.id != except && !member.listed.is_learner;
+    let voters = view.members.iter_mut().filter(|member| is_other_voter(member));
+    let (voters, asked): (Vec<&mut Member>, Vec<_>) = voters
+        .filter_map(|member| {
+            let server = member.verified().ok().filter(|server| server.status.leader != 0)?.clone();
+            Some((member, refreshed(server, limit)))
+        })
+        .unzip();
+    for (member, server) in voters.into_iter().zip(all(asked).await) {
+        member.server = server;
+    }
+}
+
+/// A server with its current status and links.
+async fn refreshed(mut server: Server, limit: Duration) -> Result<Server, Absence> {
+    let (id, client, url) = (server.id(), server.client.with_timeout(Some(limit)), server.endpoint.clone());
+    let unknown = |error| Absence { url: url.clone(), error, is_refusal: true };
+    server.status = own_call(id, || client.status(), |status| status.header).await.map_err(unknown)?;
+    if server.is_dolmen && in_status(&server.status, Kind::SyncStalled).is_none() {
+        let without_samples = || client.inspect_recent(RecentRequest { since: i64::MAX });
+        let recent = own_call(id, without_samples, |recent| recent.header).await.map_err(|error| {
+            unknown(Error::client(format!("cannot read its connections to the other members: {}", cause(&error))))
+        })?;
+        server.links = recent.peers;
+    }
+    Ok(server)
 }
 
 /// The leader's id, once a quorum has confirmed the members of the view.

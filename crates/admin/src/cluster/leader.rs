@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use dolmen_client::{Client, Error};
-use dolmen_types::conditions::Kind;
+use dolmen_client::{Client, Code, Error, pb};
+use dolmen_types::conditions::{HEALTH_KEY, Kind};
 
 use super::conditions::in_status;
 use super::view::proof::confirm_read;
-use super::view::{Absence, Member, Server, View, all};
+use super::view::{Absence, Member, Server, View, all, is_misrouted};
+
+/// Time limit for a member that may hang.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A voter that is verified, stores entries, and has just taken part in a quorum.
 pub type Ready<'v> = &'v Server;
@@ -44,7 +47,16 @@ pub async fn other_voters(view: &View, except: u64, limit: Duration) -> Vec<(&Me
         }
     });
     let reads = all(reads.collect()).await;
-    let judge = |(member, read): (_, Result<(), Error>)| (member, read.map_err(Unready::NoRead).and(candidate(member)));
+    let judge = |(member, read): (_, Result<(), Error>)| {
+        let ready = candidate(member).and_then(|server| match read {
+            Ok(()) => Ok(server),
+            Err(error) if is_misrouted(&error) => {
+                Err(Unready::Unknown(Absence { url: server.endpoint.clone(), error, is_refusal: true }))
+            }
+            Err(error) => Err(Unready::NoRead(error)),
+        });
+        (member, ready)
+    };
     voters.into_iter().zip(reads).map(judge).collect()
 }
 
@@ -78,6 +90,29 @@ pub async fn successor(view: &View, leader: u64, limit: Duration) -> Result<u64,
     best_successor(voters.iter().filter_map(|(_, ready)| ready.clone().ok())).ok_or_else(|| reasons(&voters))
 }
 
+/// The voter other than `leader` whose advertised URL reports the most complete log. It trusts those URLs, as
+/// etcd-defrag does. The leader gives up a transfer to a member that does not follow.
+pub async fn successor_by_status(client: &Client, members: &[pb::Member], leader: u64, limit: Duration) -> Option<u64> {
+    let voters = members.iter().filter(|member| member.id != leader && !member.is_learner);
+    let urls = voters.flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, url)));
+    let asked = urls.map(|(id, url)| {
+        let client = client.at(url).with_timeout(Some(limit.min(STATUS_TIMEOUT)));
+        async move {
+            let status = client.status().await.ok()?;
+            let can_lead = !status.is_learner
+                && in_status(&status, Kind::SyncStalled).is_none()
+                && (in_status(&status, Kind::DiskFull).is_none() || replicates(&client).await);
+            can_lead.then_some((status.raft_index, status.raft_applied_index, std::cmp::Reverse(id)))
+        }
+    });
+    all(asked.collect()).await.into_iter().flatten().max().map(|(.., id)| id.0)
+}
+
+/// Whether a member confirms a linearizable read, even if the user may not see its result.
+async fn replicates(client: &Client) -> bool {
+    !client.get(HEALTH_KEY).await.is_err_and(|error| error.is_timeout() || error.code() == Code::Unavailable)
+}
+
 /// The names of the voters that are not ready, with the reasons.
 pub fn reasons(voters: &[(&Member, Result<Ready<'_>, Unready>)]) -> Vec<(String, Unready)> {
     voters.iter().filter_map(|(member, ready)| Some((member.name(), ready.clone().err()?))).collect()
@@ -85,7 +120,7 @@ pub fn reasons(voters: &[(&Member, Result<Ready<'_>, Unready>)]) -> Vec<(String,
 
 #[cfg(test)]
 pub(super) mod tests {
-    use dolmen_client::{Config, pb};
+    use dolmen_client::Config;
 
     use super::*;
 

@@ -17,7 +17,7 @@ pub struct SurveyedMember {
     pub report: Option<Report>,
     /// Why there is no status.
     pub absence: Option<Absence>,
-    /// There is no status, but another member receives its messages.
+    /// There is no verified status, but a verified member receives its messages.
     pub is_heard: bool,
     /// The status is from an advertised URL, where a server of another cluster with the same ids could be.
     pub is_unverified: bool,
@@ -28,6 +28,15 @@ impl SurveyedMember {
         let status = report.as_ref().map(partial_status).or_else(|| Some(server.as_ref().ok()?.status.clone()));
         let (absence, is_unverified) = (server.err().filter(|_| status.is_none()), status.is_some() && !is_verified);
         Self { member: listed, status, report, absence, is_heard, is_unverified }
+    }
+
+    /// Whether the verdict would rest on its unverified status. That it runs is also known if it is heard.
+    pub fn needs_naming(&self) -> bool {
+        self.is_unverified && (!self.is_heard || self.leader() != 0)
+    }
+
+    fn leader(&self) -> u64 {
+        self.status.as_ref().map_or(0, |status| status.leader)
     }
 
     /// The evidence of a condition that is part of the status.
@@ -71,7 +80,7 @@ pub async fn survey(config: Config, timeout: Duration) -> Result<Vec<SurveyedMem
     // A running member must not be reported as lost.
     let refusal = asked.iter().filter_map(|it| it.absence.as_ref()).find(|it| it.is_refusal && !it.error.is_timeout());
     match (refusal, Verdict::of(&asked)) {
-        (None, _) | (_, Verdict::HasLeader(_) | Verdict::UnverifiedLeader(_)) => Ok(asked),
+        (None, _) | (_, Verdict::HasLeader(_) | Verdict::Unknown) => Ok(asked),
         (Some(refusal), _) => Err(RescueError::Refused(refusal.clone())),
     }
 }
@@ -81,8 +90,8 @@ pub async fn survey(config: Config, timeout: Duration) -> Result<Vec<SurveyedMem
 pub enum Verdict<'a> {
     /// The id of the leader: no rescue is needed.
     HasLeader(u64),
-    /// The id of a leader that only unverified servers report.
-    UnverifiedLeader(u64),
+    /// No verified member has a leader, and others [need naming](SurveyedMember::needs_naming).
+    Unknown,
     NoAnswer,
     OneSurvivor(&'a pb::Member),
     /// The best survivor has the highest last term and index, which only its data directory shows. A status has the
@@ -93,14 +102,17 @@ pub enum Verdict<'a> {
 impl<'a> Verdict<'a> {
     /// Interprets the result of [`survey`].
     pub fn of(asked: &'a [SurveyedMember]) -> Self {
-        let leader = |asked: &SurveyedMember| asked.status.as_ref().map_or(0, |status| status.leader);
+        if let Some(led) = asked.iter().find(|asked| !asked.is_unverified && asked.leader() != 0) {
+            return Self::HasLeader(led.leader());
+        }
+        if asked.iter().any(SurveyedMember::needs_naming) {
+            return Self::Unknown;
+        }
         let alive: Vec<_> = asked.iter().filter(|asked| asked.status.is_some() || asked.is_heard).collect();
-        match (alive.iter().filter(|it| leader(it) != 0).min_by_key(|it| it.is_unverified), &alive[..]) {
-            (Some(led), _) if led.is_unverified => Self::UnverifiedLeader(leader(led)),
-            (Some(led), _) => Self::HasLeader(leader(led)),
-            (None, []) => Self::NoAnswer,
-            (None, [only]) => Self::OneSurvivor(&only.member),
-            (None, _) => Self::CompareLogs,
+        match alive[..] {
+            [] => Self::NoAnswer,
+            [only] => Self::OneSurvivor(&only.member),
+            _ => Self::CompareLogs,
         }
     }
 }
@@ -127,10 +139,19 @@ mod tests {
     }
 
     #[test]
+    fn an_unverified_server_is_a_survivor_only_if_a_member_hears_it() {
+        for (is_heard, verdict) in [(false, Verdict::Unknown), (true, Verdict::CompareLogs)] {
+            let named = answering(Default::default());
+            let asked = [SurveyedMember { is_unverified: true, is_heard, ..named.clone() }, named];
+            assert_eq!(Verdict::of(&asked), verdict);
+        }
+    }
+
+    #[test]
     fn the_leader_of_an_unverified_server_proves_no_quorum() {
         let led = answering(pb::StatusResponse { leader: 2, ..Default::default() });
         let asked = [answering(Default::default()), SurveyedMember { is_unverified: true, ..led.clone() }, led];
-        assert_eq!(Verdict::of(&asked[..2]), Verdict::UnverifiedLeader(2));
+        assert_eq!(Verdict::of(&asked[..2]), Verdict::Unknown);
         assert_eq!(Verdict::of(&asked), Verdict::HasLeader(2));
     }
 }

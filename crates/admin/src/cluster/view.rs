@@ -5,6 +5,7 @@
 //!   lead to another member, so a [`Server`] is a connection and not a URL.
 //! * An advertised URL is only a hint. Servers with the same flags have the same ids, so a server there must also
 //!   [prove](proof) that it follows the log of a named one.
+//! * Password and token go to an advertised URL only if its certificate or its ids are those of the cluster.
 //! * A member that was not reached keeps the reason.
 //!
 //! [`Finder`] makes the view, with calls that etcd has too.
@@ -26,8 +27,10 @@ use tokio::task::JoinSet;
 
 pub use self::finder::Finder;
 
-/// How often a page is requested from a balancer, in the hope of reaching one member.
-const MAX_PAGE_ATTEMPTS: usize = 12;
+/// How often a request is sent to a balancer, in the hope of reaching one member.
+const MAX_ATTEMPTS: usize = 12;
+const MISROUTED: &str = "answered in place of";
+const OTHER_CLUSTER: &str = "a server of another cluster answers there";
 
 /// A connection to a server, and what it has said about itself.
 #[derive(Clone)]
@@ -101,7 +104,7 @@ pub struct Member {
     pub report: Option<Report>,
     /// It answered at a named endpoint, or has proven to be of this cluster.
     pub is_verified: bool,
-    /// It was not reached, but another member receives its messages.
+    /// It was not reached or not verified, but a verified member receives its messages.
     pub is_heard: bool,
 }
 
@@ -188,9 +191,33 @@ impl View {
 /// Another one did, after a new connection or behind a balancer that routes each call.
 pub fn own_answer(id: u64, header: Option<pb::ResponseHeader>) -> Result<(), Error> {
     match header.unwrap_or_default().member_id {
-        other if other != id => Err(Error::client(format!("member {other:x} answered in place of {id:x}"))),
+        other if other != id => Err(Error::client(format!("member {other:x} {MISROUTED} {id:x}"))),
         _ => Ok(()),
     }
+}
+
+/// Whether an error is that of [`own_answer`].
+pub fn is_misrouted(error: &Error) -> bool {
+    error.to_string().contains(MISROUTED)
+}
+
+/// Repeats a read until the member `id` answers it: a balancer may route each call.
+///
+/// # Errors
+/// That of a call, or only other members answer.
+pub async fn own_call<T, F: Future<Output = Result<T, Error>>>(
+    id: u64,
+    call: impl Fn() -> F,
+    header: impl Fn(&T) -> Option<pb::ResponseHeader>,
+) -> Result<T, Error> {
+    let mut answer = call().await?;
+    for _ in 1..MAX_ATTEMPTS {
+        if own_answer(id, header(&answer)).is_ok() {
+            break;
+        }
+        answer = call().await?;
+    }
+    own_answer(id, header(&answer)).map(|()| answer)
 }
 
 /// Requests an HTTP page until the member `id` serves it: each request has its own connection. `author`: the id in a
@@ -203,7 +230,7 @@ pub async fn own_page<T, E, F: Future<Output = Result<T, E>>>(
     fetch: impl Fn() -> F,
     author: impl Fn(&T) -> Option<u64>,
 ) -> Result<Option<T>, E> {
-    for _ in 0..MAX_PAGE_ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let page = fetch().await?;
         if author(&page).is_none_or(|author| author == id) {
             return Ok(Some(page));

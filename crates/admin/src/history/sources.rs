@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::{HistoryError, beginning};
-use crate::cluster::view::{Absence, Finder, Server, View, all, own_answer};
+use crate::cluster::view::{Absence, Finder, Server, View, all, own_call};
 
 /// How long to wait for other members after the first response.
 const GRACE: Duration = Duration::from_secs(1);
@@ -27,8 +27,9 @@ pub struct HistorySource {
 /// # Errors
 /// It keeps none, or does not answer within `timeout`.
 pub async fn coverage(server: Server, timeout: Duration) -> Result<(Server, CoverageResponse), Error> {
-    let coverage = server.client.with_timeout(Some(timeout)).history_coverage().await?;
-    own_answer(server.id(), coverage.header).map(|()| (server, coverage))
+    let client = server.client.with_timeout(Some(timeout));
+    let coverage = own_call(server.id(), || client.history_coverage(), |coverage| coverage.header).await?;
+    Ok((server, coverage))
 }
 
 /// Asks each member once, and the other servers at the endpoints.
@@ -76,7 +77,8 @@ pub async fn history_source(
         let is_new = |server: &&Server| named.verified().all(|asked| asked.id() != server.id());
         search.ask(view.verified().filter(is_new), timeout).await;
         let could_serve = view.members.iter().filter(|it| !it.listed.is_learner && !it.listed.client_ur_ls.is_empty());
-        for member in could_serve.filter(|_| !search.is_complete()) {
+        let is_etcd = view.verified().next().is_some() && view.servers().all(|server| !server.is_dolmen);
+        for member in could_serve.filter(|_| !search.is_complete() && !is_etcd) {
             if let Err(absence) = member.verified() {
                 not_asked(member.name(), absence);
             }

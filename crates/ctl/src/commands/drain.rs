@@ -3,7 +3,7 @@
 
 use dolmen_admin::cluster::drain::{DrainError, Drained, UnsafeToStop, drain};
 use dolmen_admin::hints;
-use dolmen_cli::{Call, Command, Failure, escape, golang};
+use dolmen_cli::{Call, Command, Failure, escape, golang, note};
 
 use crate::commands::member::list_members;
 use crate::commands::move_leader::{no_leader_at, with_reasons};
@@ -15,7 +15,9 @@ pub static COMMAND: Command = Command {
     usage: "drain <member name or ID>",
     short: "Checks that a member is safe to stop, and moves leadership away from it",
     long: "Checks that a member is safe to stop, and moves leadership away from it. A majority of the voting members must\n\
-           remain that answer, are up to date and reach each other. Otherwise it changes nothing, prints the reason and exits with 1.\n",
+           remain that answer, are up to date and reach each other. Otherwise it changes nothing, prints the reason\n\
+           and exits with 1.\n\n\
+           Links between members that run etcd are not checked. Dolmen notices a silent link after about 5 seconds.\n",
     // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     run: Some(run),
@@ -28,9 +30,12 @@ fn run(call: &Call) -> Result<(), Failure> {
         let options = Options::read(call).await?;
         let id = golang::parse_uint(word, 16).ok();
         let drained = drain(&options.connect().await?, word, id, options.command_timeout).await;
-        let Drained { member, transfer } = drained.map_err(|error| failure(&error, &options))?;
+        let Drained { member, transfer, has_unchecked_links } = drained.map_err(|error| failure(&error, &options))?;
         if let Some((successor, response)) = transfer {
             options.printer.move_leader(member.id, successor, &response)?;
+        }
+        if has_unchecked_links {
+            note("(not checked: whether the remaining members that run etcd reach each other)");
         }
         say(format_args!("Member {:x} ({}) is safe to stop", member.id, escape::name(&member.name)))
     })

@@ -31,6 +31,10 @@ fn run(call: &Call) -> Result<(), Failure> {
         _ if call.boolean("auto") => return Err(Failure::bad_args("move-leader --auto takes no argument")),
         _ => return Err(Failure::bad_args("move-leader command needs 1 argument")),
     };
+    if target.is_none() {
+        // etcdctl has no --auto, and the search for the members reports its own errors.
+        crate::warnings::show(false);
+    }
     connect::block_on(async {
         let options = match Options::read(call).await {
             Ok(options) => options,

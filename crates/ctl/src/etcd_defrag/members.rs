@@ -5,7 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use dolmen_admin::cluster::leader::successor;
+use dolmen_admin::cluster::leader::{successor, successor_by_status};
 use dolmen_admin::cluster::view::Finder;
 use dolmen_cli::golang;
 use dolmen_client::{Client, discovery};
@@ -268,8 +268,15 @@ impl<'a> Members<'a> {
             .await
             .map_err(|e| format!("failed to create client for leader endpoint {endpoint}: {e}"))?;
         let limit = nanoseconds(self.settings.command_timeout);
-        let view = Finder::new(client.clone(), limit).find().await.unwrap_or_default();
-        let Ok(target_id) = successor(&view, leader, limit).await else {
+        // The first endpoint decides which cluster is meant.
+        let mut endpoints = vec![endpoint.to_owned()];
+        endpoints.extend(self.endpoints().await?.into_iter().filter(|other| other != endpoint));
+        let view = Finder::new(self.client(endpoints).await?, limit).find().await.unwrap_or_default();
+        let chosen = match successor(&view, leader, limit).await {
+            Ok(id) => Some(id),
+            Err(_) => successor_by_status(&client, &members, leader, limit).await,
+        };
+        let Some(target_id) = chosen else {
             return Err(format!("coundn't find a follower in the {} member cluster", members.len()));
         };
         log(format!("Transferring the leadership from {leader:x} to {target_id:x}"));

@@ -70,7 +70,8 @@ fn run(call: &Call) -> Result<(), Failure> {
             Format::Json => json::list(asked.iter().map(object)) + "\n",
             _ => return Err(options.printer.unsupported()),
         };
-        write_stdout(text.as_bytes())
+        write_stdout(text.as_bytes())?;
+        if Verdict::of(&asked) == Verdict::Unknown { Err(cannot_tell(&asked)) } else { Ok(()) }
     })
 }
 
@@ -80,13 +81,14 @@ fn revision(status: &pb::StatusResponse) -> i64 {
     status.header.as_ref().map_or(0, |header| header.revision)
 }
 
-fn row(SurveyedMember { member, status, is_heard, .. }: &SurveyedMember) -> Vec<String> {
+fn row(SurveyedMember { member, status, is_heard, is_unverified, .. }: &SurveyedMember) -> Vec<String> {
     match status {
         None if *is_heard => vec![member.name.clone(), "runs, but was not reached".to_owned()],
         None => vec![member.name.clone(), "does not answer".to_owned()],
         Some(status) => {
             let numbers = [status.raft_term.to_string(), status.raft_index.to_string(), revision(status).to_string()];
-            std::iter::once(member.name.clone()).chain(numbers).collect()
+            let mark = if *is_unverified { " (unverified)" } else { "" };
+            std::iter::once(format!("{}{mark}", member.name)).chain(numbers).collect()
         }
     }
 }
@@ -141,17 +143,20 @@ fn failure(error: RescueError) -> Failure {
     }
 }
 
-const UNVERIFIED: &str = "The members at the endpoints have no leader. What follows rests on servers at advertised URLs, which cannot be\n\
-                          verified to be of this cluster. To be sure, name those members in --endpoints.\n";
-
-fn advice(asked: &[SurveyedMember]) -> String {
-    match Verdict::of(asked) {
-        Verdict::UnverifiedLeader(id) => UNVERIFIED.to_owned() + &advice_for(asked, Verdict::HasLeader(id)),
-        verdict => advice_for(asked, verdict),
-    }
+fn cannot_tell(asked: &[SurveyedMember]) -> Failure {
+    let unverified = asked.iter().filter(|asked| asked.needs_naming());
+    let names: Vec<String> = unverified.map(|asked| escape::name(&asked.member.name)).collect();
+    let names = names.join(", ");
+    Failure::error(format!("cannot tell whether a rescue is needed; name these members in --endpoints: {names}"))
+        .hint("the members at the endpoints have no leader, so the servers at advertised URLs cannot be verified")
+        .hint("those may be of another cluster with the same ids, so use addresses that are certain to be the members'")
 }
 
-fn advice_for(asked: &[SurveyedMember], verdict: Verdict<'_>) -> String {
+fn advice(asked: &[SurveyedMember]) -> String {
+    let verdict = Verdict::of(asked);
+    if verdict == Verdict::Unknown {
+        return String::new();
+    }
     if let Verdict::HasLeader(id) = verdict {
         let leader = asked.iter().find(|asked| asked.member.id == id);
         let name = leader.map_or_else(|| hex_id(id), |leader| escape::name(&leader.member.name));

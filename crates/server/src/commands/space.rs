@@ -117,7 +117,10 @@ async fn members(link: &Link) -> Result<Vec<Target>, Failure> {
             Ok(server) => (&server.endpoint, Ok((server.client.clone(), Some(server.id())))),
             Err(absence) => (&absence.url, Err(absence.error.clone())),
         };
-        if let (Ok(_), Err(doubt)) = (&member.server, member.verified()) {
+        // A learner cannot be verified, but it refuses the call, which says more.
+        if let (Ok(server), Err(doubt)) = (&member.server, member.verified())
+            && !server.status.is_learner
+        {
             note(format!("({}: {doubt})", member.name()));
         }
         let advertised = member.listed.client_ur_ls.iter().find(|own| is_same_address(own, url));

@@ -53,6 +53,7 @@ mod tasks;
 mod thinning;
 mod timelines;
 mod tools;
+mod twins;
 mod undo;
 mod unit_exit_codes;
 mod up;

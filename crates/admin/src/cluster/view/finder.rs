@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use dolmen_client::{Client, Code, Error, pb, text};
 use dolmen_types::conditions::Report;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::proof::{Outcome, Party, prove};
-use super::visit::{Visit, visit};
-use super::{Absence, Limits, Member, Server, SeveralClusters, View, all, is_same_address, own_page};
+use super::visit::{Expected, Visit, visit, visit_if};
+use super::{Absence, Limits, Member, OTHER_CLUSTER, Server, SeveralClusters, View, all, is_same_address, own_page};
 use crate::browse::samples;
 use crate::cluster::conditions;
 use crate::metrics::{self, Metrics};
@@ -21,14 +22,13 @@ const MAX_ADVERTISED: usize = 64;
 /// A possible balancer gets two connections for each member at once, up to this many.
 const MAX_WAVE: usize = 32;
 /// How many such waves a balancer gets while a member is missing.
-const MAX_WAVES: usize = 3;
+const MAX_WAVES: u32 = 3;
 /// The least time between two searches behind a balancer, for a caller that polls.
 const WAVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The least time before a server of another cluster gets a new chance. Each one adds entries to the log.
 const REFUTATION_AGE: Duration = Duration::from_secs(60);
 /// The pause before the named endpoints are tried again if none accepts a connection.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const OTHER_CLUSTER: &str = "a server of another cluster answers there";
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Asked {
@@ -64,6 +64,8 @@ struct Found {
     named: BTreeSet<u64>,
     /// The members that answered at each URL that was tried.
     seen: BTreeMap<String, BTreeSet<u64>>,
+    /// The URLs of balancers that choose a member for each call.
+    routing: BTreeSet<String>,
     failures: BTreeMap<String, Absence>,
     /// The named endpoints, with the ids of their clusters.
     clusters: Vec<(String, u64)>,
@@ -145,6 +147,7 @@ impl Finder {
             if self.ask_behind_balancers().await {
                 self.verify().await;
             }
+            self.bypass_routing().await;
             self.choose_list();
             self.complete_reports().await;
             self.found.heard = self.heard().await;
@@ -185,31 +188,94 @@ impl Finder {
         for url in skipped {
             self.found.failures.insert(url.clone(), Absence::new(&url, "it has no TLS, unlike the endpoints"));
         }
-        let visits = urls.iter().take(MAX_ADVERTISED).map(|url| visit(url.clone(), self.clients(url), self.limits));
+        let visits = urls.iter().take(MAX_ADVERTISED).map(|url| self.visit_advertised(url));
         all(visits.collect()).await.into_iter().for_each(|visit| self.record(visit));
     }
 
-    /// Returns whether more servers were found.
+    /// Any program may listen at an advertised URL. Unless its certificate or the previous view vouches for it, it must
+    /// show the cluster's ids before it gets credentials.
+    fn visit_advertised(&self, url: &str) -> impl Future<Output = Visit> + use<> {
+        let config = self.client.config();
+        let sends_credentials = (config.user.is_some() || config.token.is_some()) && !config.withholds_login(url);
+        let was_verified = self.earlier.iter().any(|server| server.endpoint == url && server.doubt.is_none());
+        let expected = (sends_credentials && !config.authenticates(url) && !was_verified).then(|| Expected {
+            cluster_id: self.cluster_id,
+            member_ids: self.listed.iter().map(|member| member.id).collect(),
+        });
+        visit_if(expected, url.to_owned(), self.clients(url), self.limits)
+    }
+
+    /// A connection to a balancer that routes each call stands for no member. Replaces it with one to the member's own
+    /// URL, if the server there is proven.
+    async fn bypass_routing(&mut self) {
+        let Found { servers, routing, .. } = &self.found;
+        let is_routed = |id: u64| servers.get(&id).is_some_and(|server| routing.contains(&server.endpoint));
+        let urls = self.listed.iter().filter(|member| is_routed(member.id)).flat_map(|member| &member.client_ur_ls);
+        let is_skipped = |url: &str| self.skips_plain_urls && self.client.config().is_tls_downgrade(url);
+        let is_routing = |url: &str| routing.iter().any(|balancer| is_same_address(balancer, url));
+        let urls: BTreeSet<&String> = urls.filter(|url| !is_skipped(url) && !is_routing(url)).collect();
+        let visits: Vec<_> = urls.into_iter().take(MAX_ADVERTISED).map(|url| self.visit_advertised(url)).collect();
+        let visits = all(visits).await.into_iter().filter(|visit| !visit.routes_each_call);
+        let (mut proven, doubtful): (Vec<Server>, Vec<Server>) = visits
+            .flat_map(|visit| visit.servers)
+            .map(|(server, _)| server)
+            .filter(|server| server.header().cluster_id == self.cluster_id && is_routed(server.id()))
+            .filter(|server| !self.refuted.contains_key(&(server.endpoint.clone(), server.id())))
+            .partition(|server| self.was_verified(server));
+        let outcomes = self.prove(&doubtful).await;
+        for (server, outcome) in doubtful.into_iter().zip(outcomes) {
+            match outcome {
+                Outcome::Proven => proven.push(server),
+                Outcome::OtherCluster => {
+                    _ = self.refuted.insert((server.endpoint.clone(), server.id()), Instant::now())
+                }
+                Outcome::Unknown(_) => {}
+            }
+        }
+        self.found.servers.extend(proven.into_iter().map(|server| (server.id(), server)));
+    }
+
+    /// Returns whether more servers were found. All waves have one deadline for connecting, and a connection that hangs
+    /// delays the next wave only by its share of that time.
     async fn ask_behind_balancers(&mut self) -> bool {
         if self.has_all_servers() || self.last_waves.is_some_and(|last| last.elapsed() < WAVE_INTERVAL) {
             return false;
         }
         self.last_waves = Some(Instant::now());
         let (before, size) = ((self.found.servers.len(), self.found.named.len()), MAX_WAVE.min(2 * self.listed.len()));
-        for wave in 0..MAX_WAVES {
-            let balancers = self.found.seen.iter().filter(|(url, ids)| match ids.len() {
-                0 => false,
-                1 => wave == 0 && !self.is_own_url(url, ids),
-                _ => true,
-            });
-            let clients = |url: &str| (0..size).map(|_| self.client.at(url)).collect();
-            let visits: Vec<_> = balancers.map(|(url, _)| visit(url.clone(), clients(url), self.limits)).collect();
-            all(visits).await.into_iter().for_each(|visit| self.record(visit));
-            if self.has_all_servers() {
-                break;
+        let deadline = Instant::now() + self.limits.dial;
+        let (mut visits, mut waves, mut next_wave) = (JoinSet::new(), 0, Instant::now());
+        while !self.has_all_servers() {
+            let now = Instant::now();
+            if waves < MAX_WAVES && now < deadline && (visits.is_empty() || now >= next_wave) {
+                let limits = Limits { dial: deadline - now, ..self.limits };
+                let balancers = self.possible_balancers(waves == 0);
+                for url in balancers.iter().flat_map(|url| std::iter::repeat_n(url, size)) {
+                    visits.spawn(visit(url.clone(), vec![self.client.at(url)], limits));
+                }
+                waves += u32::from(!balancers.is_empty());
+                next_wave = now + self.limits.dial / (MAX_WAVES + 1);
+            }
+            tokio::select! {
+                visit = visits.join_next() => match visit {
+                    Some(Ok(visit)) => self.record(visit),
+                    Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
+                    None => break,
+                },
+                () = sleep_until(next_wave), if now < next_wave => {}
             }
         }
         before != (self.found.servers.len(), self.found.named.len())
+    }
+
+    /// The URLs at which several members have answered. `is_first`: also those at which an unexpected one has.
+    fn possible_balancers(&self, is_first: bool) -> Vec<String> {
+        let balancers = self.found.seen.iter().filter(|(url, ids)| match ids.len() {
+            0 => false,
+            1 => is_first && !self.is_own_url(url, ids),
+            _ => true,
+        });
+        balancers.map(|(url, _)| url.clone()).collect()
     }
 
     /// Whether there is a verified connection to each member that has a URL. A report does not count: behind a balancer,
@@ -250,6 +316,9 @@ impl Finder {
         };
         let mut found = std::mem::take(&mut self.found);
         let mut failure = visit.failure.clone();
+        if visit.routes_each_call {
+            found.routing.insert(visit.url.clone());
+        }
         for (cluster, id) in visit.ids() {
             if is_named && !found.clusters.contains(&(visit.url.clone(), cluster)) {
                 found.clusters.push((visit.url.clone(), cluster));
@@ -317,17 +386,8 @@ impl Finder {
     async fn verify(&mut self) -> bool {
         self.refuted.retain(|_, since| since.elapsed() < REFUTATION_AGE);
         self.refuted.keys().for_each(|(url, id)| self.found.disown(url, *id));
-        let party = |server: &Server| Party {
-            client: server.client.with_timeout(Some(self.limits.call)),
-            status: server.status.clone(),
-        };
-        let (doubtful, verified): (Vec<Server>, Vec<Server>) =
-            self.found.servers.values().cloned().partition(|server| server.doubt.is_some());
-        let members = verified.iter().filter(|server| self.listed.iter().any(|it| it.id == server.id()));
-        let known =
-            members.max_by_key(|it| (it.status.leader != 0, !it.status.is_learner, it.status.raft_term, it.leads()));
-        let Some(known) = known else { return false };
-        let outcomes = prove(&party(known), known.is_dolmen, doubtful.iter().map(party).collect()).await;
+        let doubtful: Vec<Server> = self.found.servers.values().filter(|it| it.doubt.is_some()).cloned().collect();
+        let outcomes = self.prove(&doubtful).await;
         for (server, outcome) in doubtful.into_iter().zip(outcomes) {
             let (id, found) = (server.id(), &mut self.found);
             match outcome {
@@ -342,6 +402,20 @@ impl Finder {
             }
         }
         !self.refuted.is_empty()
+    }
+
+    /// The outcome for each candidate; none if there is no verified member to compare with.
+    async fn prove(&self, candidates: &[Server]) -> Vec<Outcome> {
+        let party = |server: &Server| Party {
+            client: server.client.with_timeout(Some(self.limits.call)),
+            status: server.status.clone(),
+        };
+        let verified = self.found.servers.values().filter(|server| server.doubt.is_none());
+        let members = verified.filter(|server| self.listed.iter().any(|it| it.id == server.id()));
+        let known =
+            members.max_by_key(|it| (it.status.leader != 0, !it.status.is_learner, it.status.raft_term, it.leads()));
+        let Some(known) = known else { return Vec::new() };
+        prove(&party(known), known.is_dolmen, candidates.iter().map(party).collect()).await
     }
 
     /// Behind a balancer, the reports so far may be those of other members.
@@ -370,7 +444,7 @@ impl Finder {
         let reported = reports.flat_map(|(_, report)| &report.members).filter(|peer| peer.receiving);
         let verified = || self.found.servers.values().filter(|server| server.doubt.is_none());
         let mut links: Vec<_> = verified().flat_map(|server| server.links.clone()).collect();
-        if self.listed.iter().any(|member| !self.found.servers.contains_key(&member.id)) {
+        if self.listed.iter().any(|member| !self.is_verified(member.id)) {
             let pages = verified().filter(|server| !server.is_dolmen).map(|server| {
                 let (endpoint, client, limit) = (server.endpoint.clone(), server.client.clone(), self.limits.dial);
                 async move { timeout(limit, metrics::fetch(&endpoint, client.config())).await.ok()?.ok() }
@@ -408,7 +482,7 @@ impl Finder {
     fn member(&self, listed: &pb::Member) -> Member {
         let server = self.found.servers.get(&listed.id).cloned().ok_or_else(|| self.absence(listed));
         let report = self.found.reports.get(&listed.id).map(|(_, report)| report.clone());
-        let is_heard = server.is_err() && report.is_none() && self.found.heard.contains(&listed.id);
+        let is_heard = !self.is_verified(listed.id) && self.found.heard.contains(&listed.id);
         Member { listed: listed.clone(), server, report, is_verified: self.is_verified(listed.id), is_heard }
     }
 

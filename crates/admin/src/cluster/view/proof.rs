@@ -3,11 +3,13 @@
 //! Equal ids do not: they are derived from the flags. Nor do equal keys or positions, which two clusters reach by the
 //! same script. So the known server gets a request that passes through the log and changes nothing, and the other must
 //! then have moved to the same new position.
+//!
+//! A login is an entry in the log too, so the other server gets none once its first position has been noted.
 
 use dolmen_client::{Client, Code, Error, pb, text};
 use dolmen_types::conditions::HEALTH_KEY;
 
-use super::{all, own_answer};
+use super::{all, own_call};
 
 /// A member may publish its position just after it has answered, so one mismatch refutes nothing.
 const ATTEMPTS: usize = 3;
@@ -27,8 +29,7 @@ impl Party {
     /// Its status, once it has all that was committed before.
     async fn catch_up(self) -> Result<pb::StatusResponse, Error> {
         confirm_read(&self.client, self.id()).await?;
-        let status = self.client.status().await?;
-        own_answer(self.id(), status.header).map(|()| status)
+        own_call(self.id(), || self.client.status(), |status| status.header).await
     }
 }
 
@@ -47,11 +48,14 @@ pub enum Outcome {
 /// # Errors
 /// The read fails, or another member answers it.
 pub async fn confirm_read(client: &Client, id: u64) -> Result<(), Error> {
-    match client.get(HEALTH_KEY).count_only(true).await {
-        // Permissions are checked last, but a refusal does not say who sent it.
-        Err(error) if error.code() == Code::PermissionDenied => own_answer(id, client.member_list(true).await?.header),
-        read => own_answer(id, read?.header),
-    }
+    let read = || async {
+        match client.get(HEALTH_KEY).count_only(true).await {
+            // Permissions are checked last, but a refusal does not say who sent it.
+            Err(error) if error.code() == Code::PermissionDenied => client.member_list(true).await.map(|it| it.header),
+            read => read.map(|it| it.header),
+        }
+    };
+    own_call(id, read, |header| *header).await.map(drop)
 }
 
 /// Sends a request through the log that changes nothing.
@@ -70,7 +74,8 @@ pub async fn write_nothing(client: &Client, is_dolmen: bool) -> Result<(), Error
     }
 }
 
-/// The outcome for each candidate. They only get reads. `is_dolmen`: whether `known` runs Dolmen.
+/// The outcome for each candidate. They only get reads, and a login before those if they need one. `is_dolmen`: whether
+/// `known` runs Dolmen.
 pub async fn prove(known: &Party, is_dolmen: bool, mut candidates: Vec<Party>) -> Vec<Outcome> {
     // Nothing is written for a candidate that cannot follow anyway.
     let has_leader = known.status.leader != 0;
@@ -81,9 +86,20 @@ pub async fn prove(known: &Party, is_dolmen: bool, mut candidates: Vec<Party>) -
         confirm_read(&party.client, party.id()).await.map_or_else(Outcome::Unknown, |()| Outcome::OtherCluster)
     };
     let mut outcomes = all(candidates.iter().cloned().map(can_follow).collect()).await;
+    // The candidates may share a log, so the first positions are noted when all their logins are over.
+    for party in &mut candidates {
+        party.client = party.client.without_login();
+    }
+    let open = unproven(&outcomes);
+    let positions = all(open.iter().map(|at| candidates[*at].clone().catch_up()).collect()).await;
+    for (at, position) in open.into_iter().zip(positions) {
+        match position {
+            Ok(status) => candidates[at].status = status,
+            Err(error) => outcomes[at] = Outcome::Unknown(error),
+        }
+    }
     for _ in 0..ATTEMPTS {
-        let open: Vec<usize> =
-            (0..outcomes.len()).filter(|at| matches!(outcomes[*at], Outcome::OtherCluster)).collect();
+        let open = unproven(&outcomes);
         if open.is_empty() {
             break;
         }
@@ -109,6 +125,11 @@ pub async fn prove(known: &Party, is_dolmen: bool, mut candidates: Vec<Party>) -
         }
     }
     outcomes
+}
+
+/// The candidates that have a quorum, and have not followed yet.
+fn unproven(outcomes: &[Outcome]) -> Vec<usize> {
+    (0..outcomes.len()).filter(|at| matches!(outcomes[*at], Outcome::OtherCluster)).collect()
 }
 
 /// Whether a server has moved from before the first position of the known one to between the two.

@@ -1,7 +1,9 @@
 //! `history status` and `history purge`: show the history kept by each member, and remove keys from all of them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use dolmen_admin::cluster::view::{cause, is_same_address};
+use dolmen_admin::cluster::view::{Server, cause, is_same_address};
 use dolmen_admin::history::beginning;
 use dolmen_admin::history::sources::{HistorySource, history_sources};
 use dolmen_admin::shadow::membership::is_at_shadow;
@@ -14,7 +16,7 @@ use dolmen_client::{Code, Error, text};
 use dolmen_ctl::commands::get::range;
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::past;
-use dolmen_undo::purge::Superseded;
+use dolmen_undo::purge::{Superseded, has_forgotten};
 
 use crate::commands::space::{columns, member_label};
 use crate::commands::undo::errors as undo_errors;
@@ -165,20 +167,17 @@ fn purge(call: &Call) -> Result<(), Failure> {
             }
         }
         let superseded = Superseded::find(&source, &keys).await.map_err(undo_errors::failure)?;
-        if superseded.keys.is_empty() {
-            return write_stdout(shown(&superseded, &link, &[]).as_bytes());
+        // The members are counted even if there is nothing to purge here: one that was down may still have the values.
+        if !superseded.keys.is_empty() {
+            superseded.purge(&link.client, &keys).await.map_err(undo_errors::failure)?;
         }
-        superseded.purge(&link.client, &keys).await.map_err(undo_errors::failure)?;
         let (view, timeout) = (link.view().await?, link.options.command_timeout);
         let sources = history_sources(&view, timeout).await;
         let bar = Bar::count("members", Some(sources.len() as u64));
         let mut members = Vec::new();
         for HistorySource { endpoint, name, answer } in sources {
-            let why = match async { superseded.wait(answer?, &keys, timeout).await }.await {
-                Ok(true) => None,
-                Ok(false) => {
-                    Some("its version does not support purging; upgrade the member, and purge again".to_owned())
-                }
+            let why = match answer {
+                Ok(member) => confirm(&superseded, member, &keys, timeout).await.err(),
                 Err(error) => Some(unconfirmed(&error)),
             };
             members.push(Confirmation { endpoint, name, why });
@@ -198,6 +197,23 @@ fn purge(call: &Call) -> Result<(), Failure> {
     })
 }
 
+/// Waits until a member has none of the values, or else says why that is not known.
+async fn confirm(
+    superseded: &Superseded,
+    member: (Server, CoverageResponse),
+    keys: &(Bytes, Bytes),
+    timeout: Duration,
+) -> Result<(), String> {
+    let (is_done, otherwise) = if superseded.keys.is_empty() {
+        let is_done = has_forgotten(member, keys, timeout).await.map_err(|error| error.to_string())?;
+        (is_done, "it still has earlier values; purge again, with only this member in --endpoints")
+    } else {
+        let is_done = superseded.wait(member, keys, timeout).await.map_err(|error| unconfirmed(&error))?;
+        (is_done, "its version does not support purging; upgrade the member, and purge again")
+    };
+    if is_done { Ok(()) } else { Err(otherwise.to_owned()) }
+}
+
 fn shown(superseded: &Superseded, link: &Link, members: &[Confirmation]) -> String {
     let (values, bytes) = superseded.keys.values().fold((0, 0), |sum, key| (sum.0 + key.0, sum.1 + key.1));
     if link.printer.format() == Format::Json {
@@ -211,10 +227,15 @@ fn shown(superseded: &Superseded, link: &Link, members: &[Confirmation]) -> Stri
             Object::new().uint("values", values).uint("bytes", bytes).list("keys", superseded.keys.iter().map(key));
         return object.list("members", members.iter().map(member)).end() + "\n";
     }
-    if superseded.keys.is_empty() {
+    let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let done = members.iter().filter(|member| member.why.is_none()).count();
+    if superseded.keys.is_empty() && done == members.len() {
         return "Nothing to forget: the history has no earlier values of these keys.\n".to_owned();
     }
-    let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    if superseded.keys.is_empty() {
+        let all = counted(members.len() as u64, "member");
+        return format!("No earlier values of these keys on {done} of {all}. The others may still have some.\n");
+    }
     let mut out = String::new();
     for (key, (values, bytes)) in superseded.keys.iter().take(MAX_LISTED) {
         let key = escape::name(key);
@@ -223,7 +244,6 @@ fn shown(superseded: &Superseded, link: &Link, members: &[Confirmation]) -> Stri
     if superseded.keys.len() > MAX_LISTED {
         out.push_str(&format!("  and {} more\n", superseded.keys.len() - MAX_LISTED));
     }
-    let done = members.iter().filter(|member| member.why.is_none()).count();
     let (values, keys) = (counted(values, "value"), counted(superseded.keys.len() as u64, "key"));
     let (bytes, all) = (humanize::bytes(bytes), counted(members.len() as u64, "member"));
     out + &format!("Forgotten: {values} of {keys}, {bytes}, by {done} of {all}.\n")
@@ -240,7 +260,7 @@ fn unconfirmed(error: &Error) -> String {
                 .to_owned()
         }
         Code::Unavailable | Code::DeadlineExceeded => {
-            format!("{}; the member purges these keys when it is back", cause(error))
+            format!("{}; to confirm, purge again when it runs and can be reached from here", cause(error))
         }
         _ => error.to_string(),
     }
@@ -253,10 +273,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unreachable_member_is_reported_to_purge_later() {
+    fn only_an_unreachable_member_can_confirm_later() {
         let learner = Error::status(Code::FailedPrecondition, text::NOT_SUPPORTED_FOR_LEARNER);
         let errors = [Error::deadline(), Error::status(Code::Unimplemented, "unknown service"), learner];
-        assert_eq!(errors.map(|error| unconfirmed(&error).contains("when it is back")), [true, false, false]);
+        assert_eq!(errors.map(|error| unconfirmed(&error).contains("purge again")), [true, false, false]);
     }
 
     #[test]
