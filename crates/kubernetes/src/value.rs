@@ -54,16 +54,27 @@ pub fn is_encrypted(value: &[u8]) -> bool {
 
 /// Whether a value begins like an object that is not encrypted.
 pub fn is_plain_object(value: &[u8]) -> bool {
-    [protobuf::MAGIC, cbor::MAGIC, compression::MAGIC, br#"{"apiVersion""#].iter().any(|start| value.starts_with(start))
+    let starts = [protobuf::MAGIC, cbor::MAGIC, compression::MAGIC, br#"{"apiVersion""#, br#"{"kind":""#];
+    starts.iter().any(|start| value.starts_with(start))
 }
 
 /// Whether a value begins like an object that is not encrypted, but breaks the rules of its format.
+///
+/// A value that only exceeds a limit of this decoder is not malformed: an API server may well read it.
 pub fn is_malformed(value: &[u8]) -> bool {
-    let is_well_formed = |plain: &[u8]| match plain.strip_prefix(protobuf::MAGIC) {
-        Some(envelope) => protobuf::is_well_formed(envelope),
-        None => self_describing(plain).is_some(),
-    };
-    is_plain_object(value) && !compression::decompress(value).is_some_and(|plain| is_well_formed(&plain))
+    if !is_plain_object(value) {
+        return false;
+    }
+    let Some(plain) = compression::decompress(value) else { return !compression::is_beyond_limits(value) };
+    if let Some(envelope) = plain.strip_prefix(protobuf::MAGIC) {
+        !protobuf::is_well_formed(envelope)
+    } else if let Some(item) = plain.strip_prefix(cbor::MAGIC) {
+        cbor::is_malformed(item)
+    } else {
+        // `serde_json` has no error code for its limit.
+        let is_too_deep = |error: &serde_json::Error| error.to_string().starts_with("recursion limit exceeded");
+        serde_json::from_slice::<Value>(&plain).is_err_and(|error| !is_too_deep(&error))
+    }
 }
 
 /// Decodes JSON or CBOR, which need no schema.

@@ -16,12 +16,23 @@ const BASE64: u64 = 22;
 
 /// Decodes the one item that follows [`MAGIC`].
 pub fn decode(bytes: &[u8]) -> Option<Value> {
-    let mut decoder = Decoder::new(bytes);
-    item(&mut decoder, 0).filter(|_| decoder.position() == bytes.len())
+    only_item(bytes, &mut false)
 }
 
-fn item(decoder: &mut Decoder<'_>, depth: usize) -> Option<Value> {
+/// Whether [`decode`] fails for another reason than its limit on nesting.
+pub fn is_malformed(bytes: &[u8]) -> bool {
+    let mut is_too_deep = false;
+    only_item(bytes, &mut is_too_deep).is_none() && !is_too_deep
+}
+
+fn only_item(bytes: &[u8], is_too_deep: &mut bool) -> Option<Value> {
+    let mut decoder = Decoder::new(bytes);
+    item(&mut decoder, 0, is_too_deep).filter(|_| decoder.position() == bytes.len())
+}
+
+fn item(decoder: &mut Decoder<'_>, depth: usize, is_too_deep: &mut bool) -> Option<Value> {
     if depth > MAX_DEPTH {
+        *is_too_deep = true;
         return None;
     }
     Some(match decoder.datatype().ok()? {
@@ -34,9 +45,12 @@ fn item(decoder: &mut Decoder<'_>, depth: usize) -> Option<Value> {
         Type::Bytes | Type::String => text(decoder)?.into(),
         Type::Tag if decoder.tag().ok()?.as_u64() == BASE64 => base64(decoder.bytes().ok()?),
         // Collecting into an `Option` reserves nothing, so a false length costs no memory.
-        Type::Array => (0..decoder.array().ok()??).map(|_| item(decoder, depth + 1)).collect::<Option<_>>()?,
+        Type::Array => {
+            (0..decoder.array().ok()??).map(|_| item(decoder, depth + 1, is_too_deep)).collect::<Option<_>>()?
+        }
         Type::Map => {
-            let entries = (0..decoder.map().ok()??).map(|_| Some((text(decoder)?, item(decoder, depth + 1)?)));
+            let entries =
+                (0..decoder.map().ok()??).map(|_| Some((text(decoder)?, item(decoder, depth + 1, is_too_deep)?)));
             Value::Object(entries.collect::<Option<_>>()?)
         }
         _ => return None,

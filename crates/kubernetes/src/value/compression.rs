@@ -25,16 +25,28 @@ pub fn decompress(value: &[u8]) -> Option<Cow<'_, [u8]>> {
     if !value.starts_with(MAGIC) {
         return Some(value.into());
     }
-    let (header @ [.., algorithm], rest) = value.split_first_chunk::<5>()?;
-    let (checksum, body) = rest.split_first_chunk::<4>()?;
-    if crc32c::crc32c_append(crc32c::crc32c(header), body) != u32::from_le_bytes(*checksum) {
-        return None;
-    }
-    match *algorithm {
-        STORED => Some(body.into()),
-        DEFLATE => inflate(body).map(Cow::Owned),
+    match open(value)? {
+        (STORED, body) => Some(body.into()),
+        (DEFLATE, body) => inflate(body).map(Cow::Owned),
         _ => None,
     }
+}
+
+/// Whether a frame is intact, but has an unknown algorithm or is too long to be unpacked.
+pub fn is_beyond_limits(frame: &[u8]) -> bool {
+    match open(frame) {
+        None | Some((STORED, _)) => false,
+        Some((DEFLATE, mut body)) => varint(&mut body).is_some_and(|length| length > MAX_LENGTH_BYTES as u64),
+        Some(_) => true,
+    }
+}
+
+/// The algorithm and the body of a frame that matches its checksum.
+fn open(frame: &[u8]) -> Option<(u8, &[u8])> {
+    let (header @ [.., algorithm], rest) = frame.split_first_chunk::<5>()?;
+    let (checksum, body) = rest.split_first_chunk::<4>()?;
+    let is_intact = crc32c::crc32c_append(crc32c::crc32c(header), body) == u32::from_le_bytes(*checksum);
+    is_intact.then_some((*algorithm, body))
 }
 
 fn inflate(mut body: &[u8]) -> Option<Vec<u8>> {
