@@ -60,7 +60,7 @@ fn all<'a>(
 fn is_settled(accounts: &[Account<'_>]) -> Result<bool, Error> {
     let best = &accounts[best(accounts)];
     for other in accounts.iter().filter(|other| !ptr::eq(*other, best)) {
-        if !disputes::between(best, other)?.is_empty() {
+        if !disputes::between(best, other)?.is_empty() || !disputes::about_tables(best, other)?.is_empty() {
             return Ok(false);
         }
     }
@@ -88,6 +88,7 @@ fn of_source<'a>(
         let mut account = Account::new(records, outcome);
         if !(state.is_verified && account.is_whole()) {
             audit::run(evidence, &mut account, options.progress)?;
+            disputes::mark_superseded(evidence, &mut account)?;
         }
         Ok(Some(account))
     };
@@ -123,7 +124,8 @@ fn best(accounts: &[Account<'_>]) -> usize {
         .expect("a base with all records needs no anchor, and is never contradicted")
 }
 
-/// An empty cluster before the first entry, if the log leads from there. The replay must make every record that was found.
+/// An empty cluster before the first entry, if the log leads from there. The replay must make every record that was
+/// found.
 pub(crate) fn founding(evidence: &Evidence) -> Option<StoredState> {
     let (newest, log) = (&evidence.states[0], &evidence.log);
     let has_nothing = newest.records.is_empty() && newest.revision.is_none();

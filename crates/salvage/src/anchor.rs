@@ -1,7 +1,7 @@
 //! Finds the log entry that made a base's revision.
 //!
-//! The log does not have revisions, and a record does not have its entry's index. But the entry that wrote the base's last
-//! value has the same key and value, and only deletions came after it.
+//! The log does not have revisions, and a record does not have its entry's index. But the entry that wrote the base's
+//! last value has the same key and value, and only deletions came after it.
 
 use std::collections::HashSet;
 

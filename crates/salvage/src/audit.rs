@@ -1,8 +1,8 @@
 //! Checks each key of an account against the log, also against the entries that its source has applied long ago.
 //!
-//! Those cannot be replayed, because a compaction has removed the state that they met. But most writes depend on their own
-//! key alone ([`writes`]), unless something refused them ([`refusals`]). So each key's [`history`] shows whether the
-//! account's version can be the last one, and which write was the last otherwise.
+//! Those cannot be replayed, because a compaction has removed the state that they met. But most writes depend on their
+//! own key alone ([`writes`]), unless something refused them ([`refusals`]). So each key's [`history`] shows whether
+//! the account's version can be the last one, and which write was the last otherwise.
 
 mod history;
 mod refusals;
@@ -14,7 +14,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use dolmen_types::KeyRange;
 
-use self::history::{Content, History, Step};
+use self::history::{Content, History, LaterComparison, Step};
 use self::refusals::Refusals;
 use self::writes::Guard;
 pub(crate) use self::writes::writes_of;
@@ -35,8 +35,23 @@ pub(crate) fn run(evidence: &Evidence, account: &mut Account<'_>, progress: Prog
     let entries = log.run_up_to(account.outcome.position.index.get());
     let refusals = Refusals::of(log, entries, &account.outcome)?;
     let entries = &entries[entries.partition_point(|logged| logged.index < refusals.first_telling)..];
-    let mut audit =
-        Audit { evidence, refusals, histories: BTreeMap::new(), written: BTreeSet::new(), deleted: Vec::new() };
+    let later_in_objects = if log.is_from_restore() {
+        // An API server may still have cached the revisions of the cluster before.
+        LaterComparison::Nothing
+    } else if account.is_whole() {
+        LaterComparison::Change
+    } else {
+        LaterComparison::Success
+    };
+    let mut audit = Audit {
+        evidence,
+        refusals,
+        later_in_objects,
+        histories: BTreeMap::new(),
+        written: BTreeSet::new(),
+        undeleted: BTreeSet::new(),
+        deleted: Vec::new(),
+    };
     let total_bytes = entries.iter().map(|logged| u64::from(logged.place.len)).sum();
     let mut done_bytes = 0;
     for logged in entries {
@@ -54,9 +69,12 @@ pub(crate) fn run(evidence: &Evidence, account: &mut Account<'_>, progress: Prog
 struct Audit<'e> {
     evidence: &'e Evidence,
     refusals: Refusals,
+    later_in_objects: LaterComparison,
     histories: BTreeMap<Bytes, History>,
-    /// The keys that were written since a range with them was last deleted. Another such deletion says nothing new.
+    /// The keys that were written since a range with them may last have been deleted, and since one certainly was.
+    /// Another deletion of the same sort says nothing new.
     written: BTreeSet<Bytes>,
+    undeleted: BTreeSet<Bytes>,
     /// The ranges that were certainly deleted.
     deleted: Vec<KeyRange>,
 }
@@ -88,19 +106,26 @@ impl Audit<'_> {
             let stored = version.map(|version| account.key_value(version)).transpose()?;
             let stored_at = version.filter(|version| version.record.is_some()).map(|version| version.revision.main);
             let is_object = stored.as_ref().is_some_and(objects::is_object);
-            new = History::new(stored.map(|stored| Content::of(&stored.value, stored.lease)), stored_at, is_object);
+            let later = if is_object { self.later_in_objects } else { LaterComparison::Nothing };
+            new = History::new(stored.map(|stored| Content::of(&stored.value, stored.lease)), stored_at, later);
         }
         self.written.insert(key.clone());
+        self.undeleted.insert(key.clone());
         Ok(self.histories.entry(key).or_insert(new))
     }
 
     fn delete_range(&mut self, range: &KeyRange, step: &Step<'_>) {
-        let from = self.written.range::<Bytes, _>((Bound::Included(range.start()), Bound::Unbounded));
+        let is_certain = step.guard == Guard::Always;
+        let affected = if is_certain { &self.undeleted } else { &self.written };
+        let from = affected.range::<Bytes, _>((Bound::Included(range.start()), Bound::Unbounded));
         for key in from.take_while(|key| range.contains(key)).cloned().collect::<Vec<_>>() {
             self.written.remove(&key);
+            if is_certain {
+                self.undeleted.remove(&key);
+            }
             self.histories.entry(key).and_modify(|history| history.take(step));
         }
-        self.deleted.extend((step.guard == Guard::Always).then(|| detached(range)));
+        self.deleted.extend(is_certain.then(|| detached(range)));
     }
 
     /// A stored key in a range that was deleted must have been written since.

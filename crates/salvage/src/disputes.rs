@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
+use dolmen_revlog::Table;
 
-use crate::Error;
 use crate::account::{Account, Replacement, Version};
 use crate::records::{Condition, RecordId};
-use crate::report::Reason;
+use crate::report::{Loss, Reason};
 use crate::stored::Evidence;
+use crate::users::Access;
+use crate::{Error, output, users};
 
 pub(crate) struct Dispute {
     key: Bytes,
@@ -16,16 +18,39 @@ pub(crate) struct Dispute {
     newer: Option<RecordId>,
 }
 
-/// Marks the keys of `result` that another account or a loose record disputes. A result that lacks something takes their
-/// newer records.
+/// Marks the keys, users and leases of `result` that another account disputes.
 pub(crate) fn mark(evidence: &Evidence, result: &mut Account<'_>, others: &[Account<'_>]) -> Result<(), Error> {
-    let is_whole = result.is_whole();
-    let mut disputes = by_loose_records(evidence, result)?;
+    let mut disputes = Vec::new();
     for other in others {
         disputes.extend(between(result, other)?);
     }
+    mark_keys(evidence, result, disputes);
+    for other in others {
+        for loss in about_tables(result, other)? {
+            let outcome = &mut result.outcome;
+            if loss == Loss::Users {
+                outcome.doubts_users = true;
+                outcome.doubts_auth_switch |= users::is_on(&other.outcome.scratch.tables()?);
+            }
+            if !outcome.losses.contains(&loss) {
+                outcome.losses.push(loss);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Marks the keys of `account` that a loose record disputes.
+pub(crate) fn mark_superseded(evidence: &Evidence, account: &mut Account<'_>) -> Result<(), Error> {
+    let disputes = by_loose_records(evidence, account)?;
+    mark_keys(evidence, account, disputes);
+    Ok(())
+}
+
+/// Each key takes its first newer record, unless it was corrected before.
+fn mark_keys(evidence: &Evidence, result: &mut Account<'_>, disputes: Vec<Dispute>) {
     for Dispute { key, newer } in disputes {
-        match newer.filter(|_| !is_whole && !result.corrections.contains_key(&key)) {
+        match newer.filter(|_| !result.corrections.contains_key(&key)) {
             Some(id) => {
                 let replacement = (!evidence.records[id].is_tombstone).then_some(Replacement::Stored(id));
                 result.correct(key, replacement, Reason::Contradicted);
@@ -33,7 +58,24 @@ pub(crate) fn mark(evidence: &Evidence, result: &mut Account<'_>, others: &[Acco
             None => result.mark(key, Reason::Contradicted),
         }
     }
-    Ok(())
+}
+
+/// Whether a whole account at the same entry has other users or roles, and whether it has other leases.
+pub(crate) fn about_tables(account: &Account<'_>, other: &Account<'_>) -> Result<Vec<Loss>, Error> {
+    let (ours, theirs) = (&account.outcome, &other.outcome);
+    if !other.is_whole() || ours.position.index != theirs.position.index {
+        return Ok(Vec::new());
+    }
+    let has_users = !ours.doubts_users && !theirs.doubts_users;
+    let (ours, theirs) = (output::tables(ours, 1)?, output::tables(theirs, 1)?);
+    let mut losses = Vec::new();
+    if has_users && Access::of(&ours) != Access::of(&theirs) {
+        losses.push(Loss::Users);
+    }
+    if !ours.iter(Table::Lease).map(|(id, _)| id).eq(theirs.iter(Table::Lease).map(|(id, _)| id)) {
+        losses.push(Loss::Leases);
+    }
+    Ok(losses)
 }
 
 /// The records that supersede a stored one although the account has left them out, the newest first.
@@ -53,16 +95,19 @@ fn by_loose_records(evidence: &Evidence, account: &Account<'_>) -> Result<Vec<Di
     ids.into_iter().map(|id| Ok(Dispute { key: records.key(id)?, newer: Some(id) })).collect()
 }
 
-/// What `other` has against `account`. If it lacks something, only its stored records beyond doubt count: its replay may
-/// have counted other revisions, and a key that it does not have may be lost.
+/// What `other` has against `account`. If it lacks something, only its stored records beyond doubt count: its replay
+/// may have counted other revisions, and a key that it does not have may be lost.
 pub(crate) fn between(account: &Account<'_>, other: &Account<'_>) -> Result<Vec<Dispute>, Error> {
     let is_whole = other.is_whole();
+    let may_lack_keys = !account.is_whole();
     let mut disputes = Vec::new();
     for theirs in other.existing().filter(|theirs| !other.is_doubted(*theirs)) {
         let ours = account.version(theirs.key);
         let is_behind = ours.is_none_or(|ours| ours.record.is_some() && ours.revision < theirs.revision);
         let newer = theirs.record.filter(|_| is_behind);
         if newer.is_some() || is_whole && !is_same(account, ours, other, theirs)? {
+            // A key of which a whole account has no trace may have been deleted before a compaction.
+            let newer = newer.filter(|_| ours.is_some() || may_lack_keys);
             disputes.push(Dispute { key: other.key(theirs)?, newer });
         }
     }

@@ -31,6 +31,8 @@ pub(crate) struct Database {
     pub file: File,
     /// Whether it came from an archive whose checksum did not match.
     pub is_damaged: bool,
+    /// Whether it lies beside the place of the member's own database.
+    pub is_copy: bool,
 }
 
 /// How many roots without a meta page are examined, at most.
@@ -43,21 +45,27 @@ pub(crate) fn read(
     progress: Progress<'_>,
 ) -> Result<Evidence, Error> {
     let mut records = Records::default();
-    let database = databases.iter().max_by_key(|database| applied_index(&database.file).unwrap_or(0));
-    // Only a database that can be opened shows that it is older than another one.
-    let has_bytes = |own: &&Database| own.file.metadata().is_ok_and(|found| found.len() > 0);
-    let database = databases.last().filter(|own| has_bytes(own) && applied_index(&own.file).is_none()).or(database);
-    let mut pages = Pages::default();
+    let unopened = databases.last().filter(|own| applied_index(&own.file).is_none());
+    let newest = databases.iter().max_by_key(|database| applied_index(&database.file).unwrap_or(0));
+    // Only a database that can be opened shows that it is older than another one. So it stays while it has any data.
+    let mut database = unopened.or(newest);
+    let mut pages = database.map(|database| scan(database, &mut records, progress)).transpose()?.unwrap_or_default();
+    let mut damaged_files = Vec::new();
+    if let Some((own, other)) = unopened.zip(newest).filter(|(own, other)| own.path != other.path)
+        && records.all.is_empty()
+        && !pages.has_users
+    {
+        damaged_files.push(own.path.clone());
+        database = Some(other);
+        pages = scan(other, &mut records, progress)?;
+    }
     let mut checksum = None;
     if let Some(database) = database {
-        let len = database.file.metadata().map_err(Error::reading(&database.path))?.len();
-        let body_len = if has_trailer(len) { len - TRAILER_LEN } else { len };
-        pages = Pages::scan(database, body_len, &mut records, progress)?;
         checksum = pages.matches_trailer.map(|matches| matches && !database.is_damaged);
         checksum = checksum.or(database.is_damaged.then_some(false));
     }
     let log = read_log()?;
-    let (trees, may_be_interrupted) = trees(&pages, &records)?;
+    let (trees, may_be_interrupted) = trees(&pages, &records, &log)?;
     let logged = LoggedValues::of(&log, &records, trees[0].position.index.get())?;
     logged.compare(&mut records, &log)?;
 
@@ -97,9 +105,26 @@ pub(crate) fn read(
         losses.push(Loss::Checksum);
     }
     let is_damaged = is_damaged || checksum == Some(false);
-    let damaged_files = database.filter(|_| is_damaged).map(|database| database.path.clone()).into_iter().collect();
+    damaged_files.extend(database.filter(|_| is_damaged).map(|database| database.path.clone()));
+    let used_copy = database.filter(|database| database.is_copy).map(|database| database.path.clone());
     let (has_users, matches_checksum) = (pages.has_users, checksum == Some(true));
-    Ok(Evidence { program: Program::Etcd, records, states, log, has_users, matches_checksum, losses, damaged_files })
+    Ok(Evidence {
+        program: Program::Etcd,
+        records,
+        states,
+        log,
+        has_users,
+        matches_checksum,
+        losses,
+        damaged_files,
+        used_copy,
+    })
+}
+
+fn scan(database: &Database, records: &mut Records, progress: Progress<'_>) -> Result<Pages, Error> {
+    let len = database.file.metadata().map_err(Error::reading(&database.path))?.len();
+    let body_len = if has_trailer(len) { len - TRAILER_LEN } else { len };
+    Pages::scan(database, body_len, records, progress)
 }
 
 /// The index of the last applied entry, if the way to it is intact.
@@ -110,13 +135,19 @@ fn applied_index(file: &File) -> Option<u64> {
 }
 
 /// The trees that have a position in the log, newest first: those of the meta pages, or else the newest loose one. If
-/// there is none, the result is a tree of which all is lost. Also returns whether the first may be from an interrupted commit.
-fn trees(pages: &Pages, records: &Records) -> Result<(Vec<Tree>, bool), Error> {
+/// there is none, the result is a tree of which all is lost. Also returns whether the first may be from an interrupted
+/// commit.
+fn trees(pages: &Pages, records: &Records, log: &Log) -> Result<(Vec<Tree>, bool), Error> {
     let mut trees = Vec::new();
     // Both meta pages of a snapshot name one tree.
     let is_copy = |meta: &RawMeta| pages.metas.iter().any(|other| other.root == meta.root && other.txid > meta.txid);
     for meta in pages.metas.iter().filter(|meta| !is_copy(meta)) {
         trees.extend(Tree::read(pages, records, meta.root, Some(meta.txid))?);
+    }
+    // A restore's last commit lowers the index. Until the member starts, the other tree has that of the old cluster.
+    let is_restored = |tree: &Tree| tree.txid == pages.newest_txid() && tree.position.index.get() == log.end();
+    if log.is_only_restore() && trees.iter().any(is_restored) {
+        trees.retain(|tree| tree.position.index.get() <= log.end());
     }
     if trees.is_empty() {
         trees = loose_trees(pages, records)?;

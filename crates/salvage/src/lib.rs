@@ -1,17 +1,17 @@
 //! Turns what is left of a data directory of etcd or Dolmen into a snapshot, and says how far that can be trusted.
 //!
 //! ```text
-//! bbolt file ── etcd ──┐            base: the keys at     replay: the log     audit: each key     accounts: the best one,
-//!                      ├─> stored ─> one revision, and ──> on top, through ──> against the ──────> compared with the others
-//! store ─────── store ─┘   states    their doubts          the state machine   whole log           └──> output
+//! bbolt file ── etcd ──┐             base: the keys at     replay: the log     audit: each key    accounts: the best,
+//!                      ├─> stored ─> one revision, and ──> on top, through ──> against the ─────> compared with others
+//! store ─────── store ─┘   states    their doubts          the state machine   whole log          └──> output
 //! ```
 //!
-//! A *record* is one revision of one key. It never changes, so it is true wherever it is found. What damage destroys is the
-//! knowledge of which records there are: the missing ones may have overwritten or deleted any earlier key. A *stored
-//! state* is one view of that: a tree of pages, or the store's last whole batch, with its tables and its gaps.
+//! A *record* is one revision of one key. It never changes, so it is true wherever it is found. What damage destroys is
+//! the knowledge of which records there are: the missing ones may have overwritten or deleted any earlier key. A
+//! *stored state* is one view of that: a tree of pages, or the store's last whole batch, with its tables and its gaps.
 //!
-//! Each stored state, and the empty cluster before a log from the founding, becomes an [`account`]. The result is exact only
-//! if it lacks nothing, and neither the log nor another account contradicts it.
+//! Each stored state, and the empty cluster before a log from the founding, becomes an [`account`]. The result is exact
+//! only if it lacks nothing, and neither the log nor another account contradicts it.
 //! `docs/internals/adr/0025-salvage.md` has the reasons.
 //!
 //! The source is only read. Values stay on disk: memory holds a few numbers for each record and entry, and the state

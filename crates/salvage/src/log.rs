@@ -216,6 +216,17 @@ impl Log {
         self.snapshots.iter().any(|snapshot| (1..=founders).contains(&snapshot.index))
     }
 
+    /// Whether it has nothing but what a restore has written.
+    pub(crate) fn is_only_restore(&self) -> bool {
+        self.is_from_restore() && self.entries.iter().all(|entry| entry.kind == Kind::Members)
+    }
+
+    /// The highest index of an entry or a snapshot record.
+    pub(crate) fn end(&self) -> u64 {
+        let snapshots = self.snapshots.iter().map(|snapshot| snapshot.index);
+        snapshots.chain(self.entries.last().map(|last| last.index)).max().unwrap_or(0)
+    }
+
     /// Whether the log begins with an empty cluster.
     pub(crate) fn is_from_founding(&self) -> bool {
         let has_founder = self.entries.first().is_some_and(|first| first.index == 1 && first.kind == Kind::Members);

@@ -1,6 +1,7 @@
 //! Writes the result of a replay as a snapshot, and reports it.
 //!
-//! The snapshot has the newest record of each key, and is compacted at its revision: nothing vouches for earlier states.
+//! The snapshot has the newest record of each key, and is compacted at its revision: nothing vouches for earlier
+//! states.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
@@ -76,6 +77,7 @@ pub(crate) fn write(
         has_log: evidence.log.exists,
         voters: outcome.voters,
         damaged_files: evidence.damaged_files.clone(),
+        used_copy: evidence.used_copy.clone(),
         losses,
         doubtful: snapshot.into_doubts(),
     })
@@ -254,7 +256,7 @@ impl<'a> Snapshot<'a> {
 }
 
 /// The machine's tables as a snapshot has them, at the position and revision of the result.
-fn tables(outcome: &Outcome<'_>, revision: i64) -> Result<Tables, Error> {
+pub(crate) fn tables(outcome: &Outcome<'_>, revision: i64) -> Result<Tables, Error> {
     let mut tables = outcome.scratch.tables()?;
     // A grant that was applied a second time may have been refused at first, or its revocation may be lost.
     for key in outcome.stored_leases.iter().filter_map(|id| LeaseId::new(*id)).map(record_key) {

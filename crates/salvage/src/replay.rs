@@ -1,8 +1,8 @@
 //! Replays the log on a base.
 //!
 //! Keys and tables may stand at different entries. The tables stand where they say. The keys stand at their
-//! [anchor](crate::anchor), which is earlier if their end is lost or was cut off, and later if loose pages have added to
-//! them. An entry between the two is applied only to the part that lacks it.
+//! [anchor](crate::anchor), which is earlier if their end is lost or was cut off, and later if loose pages have added
+//! to them. An entry between the two is applied only to the part that lacks it.
 //!
 //! So the entries between the last write of a whole tree and its position are applied a second time. They must change
 //! nothing, and if they do, the tree's last page was an old one.
@@ -115,7 +115,8 @@ struct Replay<'a, 'e> {
 }
 
 impl Replay<'_, '_> {
-    /// Returns false if the replay contradicts a stored record or the stored revision, or if a stored record is left over.
+    /// Returns false if the replay contradicts a stored record or the stored revision, or if a stored record is left
+    /// over.
     fn all_entries(&mut self, options: &Options<'_>) -> Result<bool, Error> {
         let log = &self.evidence.log;
         let mut previous = self.plan.first - 1;
@@ -146,8 +147,8 @@ impl Replay<'_, '_> {
         Ok(self.unconfirmed.is_empty() && (previous > self.plan.tables_index || self.has_stored_revision()))
     }
 
-    /// At the tables' position: whether a base that was cut off has reached the revision that belongs there. The records
-    /// that could confirm the replay may all be lost.
+    /// At the tables' position: whether a base that was cut off has reached the revision that belongs there. The
+    /// records that could confirm the replay may all be lost.
     fn has_stored_revision(&self) -> bool {
         let Outcome { base, scratch, .. } = &self.outcome;
         let stored = base.state.revision.filter(|stored| base.state.is_verified && base.revision < *stored);
@@ -291,8 +292,8 @@ impl Replay<'_, '_> {
         Ok(Some(confirmed))
     }
 
-    /// The log has checksums, and etcd's pages have none. So a base that knows its position corrects a damaged value, and
-    /// the founding, which rests on checksums alone, the rest of a record too.
+    /// The log has checksums, and etcd's pages have none. So a base that knows its position corrects a damaged value,
+    /// and the founding, which rests on checksums alone, the rest of a record too.
     fn is_same_record(&self, stored: &Bytes, made: &Bytes) -> bool {
         let base = &self.outcome.base;
         let without_value =

@@ -31,6 +31,8 @@ pub struct Report {
     pub voters: usize,
     /// The files in which damage was found, whether or not it has cost anything.
     pub damaged_files: Vec<PathBuf>,
+    /// The database that was read in place of etcd's own: one from a leader, or the copy of a defragmentation.
+    pub used_copy: Option<PathBuf>,
     pub losses: Vec<Loss>,
     /// In the order of their keys.
     pub doubtful: Vec<Doubt>,
@@ -199,7 +201,7 @@ pub enum Loss {
     Log,
     /// The log is that of another member, or of another history.
     ForeignLog,
-    /// The log lacks the position that the member has recorded for it: it is cut short, an older copy, or another one.
+    /// The log lacks a position that the slots or etcd's database have: it is cut short, an older copy, or another one.
     IncompleteLog,
     /// These entries are needed, and cannot be read.
     Entries(RangeInclusive<u64>),
@@ -254,12 +256,15 @@ impl fmt::Display for Loss {
                 f.write_str("all stored keys are lost: the snapshot has only those that the log still writes")
             }
             Self::Unverified => f.write_str("no stored key is left, so the log could not be compared with the data"),
-            Self::Leases => f.write_str("leases may be missing, or may have ended; keys whose lease is lost get one of an hour"),
+            Self::Leases => {
+                f.write_str("leases may be missing, or may have ended; keys whose lease is lost get one of an hour")
+            }
             Self::Users => f.write_str("users and roles are doubtful, and were left out"),
             Self::Log => f.write_str("there is no log, so the last writes may be missing"),
             Self::ForeignLog => f.write_str("the log does not belong to this data, and was not replayed"),
             Self::IncompleteLog => f.write_str(
-                "the log is cut short, or is not the one that this member wrote: the last writes may be missing or wrong",
+                "the log is cut short, or is not the one that this member wrote: \
+                 the last writes may be missing or wrong",
             ),
             Self::Entries(range) if range.start() == range.end() => write!(f, "log entry {} is lost", range.start()),
             Self::Entries(range) => write!(f, "log entries {} to {} are lost", range.start(), range.end()),

@@ -9,9 +9,12 @@ use dolmen_wal::{Location, Wal};
 
 use crate::etcd::{self, Database};
 use crate::log::{Log, MAX_INDEX};
-use crate::report::Loss;
+use crate::report::{Loss, Program};
 use crate::stored::Evidence;
 use crate::{Error, Progress, anchor, store};
+
+/// Ends the name of a database that etcd has received from a leader.
+const RECEIVED_SUFFIX: &str = ".snap.db";
 
 /// What to salvage.
 pub struct Source {
@@ -51,10 +54,12 @@ impl Source {
             locks.extend(open_locked(&path)?);
         }
         let mut databases = Vec::new();
-        let is_database = |name: &String| name.ends_with(".snap.db") || name.starts_with("db.tmp.");
+        let is_database =
+            |name: &String| name.ends_with(RECEIVED_SUFFIX) || name == "db.tmp" || name.starts_with("db.tmp.");
         let others = names_in(&member.join("snap"))?.into_iter().filter(is_database);
         for path in others.map(|name| member.join("snap").join(name)).chain([database.clone()]) {
-            databases.extend(open_locked(&path)?.map(|file| Database { path, file, is_damaged: false }));
+            let is_copy = path != database;
+            databases.extend(open_locked(&path)?.map(|file| Database { path, file, is_damaged: false, is_copy }));
         }
         let has_store = exists(&store)?;
         if has_store && !is_store && exists(&database)? {
@@ -85,7 +90,7 @@ impl Source {
     /// A member is running on it, or `wal_dir` has no log.
     pub fn file(path: &Path, file: File, is_damaged: bool, wal_dir: Option<&Path>) -> Result<Self, Error> {
         lock(path, &file)?;
-        let data = Data::Etcd(vec![Database { path: path.to_owned(), file, is_damaged }]);
+        let data = Data::Etcd(vec![Database { path: path.to_owned(), file, is_damaged, is_copy: false }]);
         // The database of a data directory has its log beside it.
         let real = path.canonicalize().ok().filter(|real| real.ends_with("snap/db"));
         let member = real.and_then(|real| Some(real.parent()?.parent()?.to_owned()));
@@ -160,7 +165,7 @@ impl Source {
             evidence.log = Log::default();
         } else if self.wal_dir.is_some() && !evidence.log.exists {
             evidence.losses.push(Loss::Log);
-        } else if log.is_cut_short || self.is_log_replaced() {
+        } else if log.is_cut_short || self.is_log_replaced() || is_log_behind(&evidence) {
             // The slots lag behind the log, so even a state that reaches their index may lack acknowledged writes.
             evidence.losses.push(Loss::IncompleteLog);
         }
@@ -171,6 +176,18 @@ impl Source {
         }
         Ok(evidence)
     }
+}
+
+/// Whether etcd's log ends before the database, so that its end is missing.
+///
+/// etcd logs an entry before it applies it, and a snapshot record before it installs a leader's database. A restore
+/// gives both the same index. Only a database that was received and not yet installed is rightly ahead.
+fn is_log_behind(evidence: &Evidence) -> bool {
+    let is_received = evidence.used_copy.as_ref().is_some_and(|path| path.to_string_lossy().ends_with(RECEIVED_SUFFIX));
+    evidence.program == Program::Etcd
+        && evidence.log.exists
+        && evidence.log.end().max(evidence.log.commit) < evidence.states[0].position.index.get()
+        && !is_received
 }
 
 /// Refuses a log directory that the user has named, if it has no segments.

@@ -63,6 +63,7 @@ pub(crate) fn read(
         matches_checksum: false,
         losses: Vec::new(),
         damaged_files: remains.damaged_files.iter().map(|name| dir.join(name)).collect(),
+        used_copy: None,
     })
 }
 

@@ -24,6 +24,8 @@ pub(crate) struct Evidence {
     /// What no replay can make up for.
     pub losses: Vec<Loss>,
     pub damaged_files: Vec<PathBuf>,
+    /// The database that was read in place of etcd's own.
+    pub used_copy: Option<PathBuf>,
 }
 
 /// One source of the data: a tree of etcd's database, or Dolmen's store.

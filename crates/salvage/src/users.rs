@@ -1,10 +1,10 @@
 //! Decides who gets access. A snapshot never lets in anybody whom the cluster may have kept out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dolmen_auth::ROOT;
-use dolmen_proto::authpb::{User, UserAddOptions};
+use dolmen_proto::authpb::{Role, User, UserAddOptions};
 use dolmen_revlog::{Table, TableOp, Tables};
 use prost::Message;
 
@@ -19,7 +19,7 @@ const REVISION: &str = "authRevision";
 /// etcd's default.
 const BCRYPT_COST: u32 = 10;
 
-fn is_on(tables: &Tables) -> bool {
+pub(crate) fn is_on(tables: &Tables) -> bool {
     tables.get(Table::Auth, ENABLED.as_bytes()).is_some_and(|value| value[..] == [1])
 }
 
@@ -46,7 +46,9 @@ pub(crate) fn settle(
         let state = outcome.base.state;
         let doubts_switch = outcome.doubts_auth_switch || losses.contains(&Loss::Checksum);
         let stays_on = is_on(tables) || may_be_on(evidence, state, doubts_switch);
-        if stays_on || evidence.has_users || evidence.log.has_users || state.doubtful_tables.contains(&Table::AuthUsers)
+        let has_users = evidence.has_users || evidence.log.has_users;
+        if (stays_on || has_users || state.doubtful_tables.contains(&Table::AuthUsers))
+            && !losses.contains(&Loss::Users)
         {
             losses.push(Loss::Users);
         }
@@ -76,6 +78,29 @@ pub(crate) fn settle(
         set(tables, Table::AuthUsers, ROOT, root.encode_to_vec());
     }
     Ok(authentication)
+}
+
+/// Who may do what, apart from the order and the encoding. It has no passwords: etcd 3.4 logs them without their salt.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Access {
+    is_on: bool,
+    roles_of_users: BTreeMap<Bytes, BTreeSet<String>>,
+    permissions_of_roles: BTreeMap<Bytes, BTreeSet<(Bytes, Bytes, i32)>>,
+}
+
+impl Access {
+    pub(crate) fn of(tables: &Tables) -> Self {
+        let users = tables.iter(Table::AuthUsers).map(|(_, row)| User::decode(&row[..]).unwrap_or_default());
+        let roles = tables.iter(Table::AuthRoles).map(|(_, row)| Role::decode(&row[..]).unwrap_or_default());
+        let permissions = |role: Role| {
+            (role.name, role.key_permission.into_iter().map(|it| (it.key, it.range_end, it.perm_type)).collect())
+        };
+        Self {
+            is_on: is_on(tables),
+            roles_of_users: users.map(|user| (user.name, user.roles.into_iter().collect())).collect(),
+            permissions_of_roles: roles.map(permissions).collect(),
+        }
+    }
 }
 
 pub(crate) fn root(tables: &Tables) -> Option<User> {

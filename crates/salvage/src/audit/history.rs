@@ -34,6 +34,18 @@ pub(super) struct Step<'a> {
     pub lease: Lease,
 }
 
+/// What a write shows that compares with a later revision than the stored one.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum LaterComparison {
+    /// Its client may have that revision from anywhere.
+    #[default]
+    Nothing,
+    /// The key was changed: Kubernetes compares only with revisions that it has read from it.
+    Change,
+    /// The same, and damage explains the missing version, so the write is taken to have succeeded.
+    Success,
+}
+
 #[derive(Default)]
 pub(super) struct History {
     /// The account's version; `None` if the key does not exist there.
@@ -45,7 +57,8 @@ pub(super) struct History {
     pub is_made_in_log: bool,
     /// Whether any entry can have changed this version, and none has certainly brought it back.
     pub may_be_changed: bool,
-    /// Whether an entry after the last one that can have left this version can have changed it, and whether one must have.
+    /// Whether an entry after the last one that can have left this version can have changed it, and whether one must
+    /// have.
     pub is_followed: bool,
     pub is_changed: bool,
     /// The last such entry that would have created the key. A lease's end may have made room for it only later.
@@ -55,17 +68,17 @@ pub(super) struct History {
     /// A put that can have made the stored record, and has another value of the same length.
     pub twin: Option<Replacement>,
     twin_compared: i64,
-    /// Whether Kubernetes writes the key, which compares only with revisions that it has read from it.
-    is_object: bool,
-    /// Whether the key exists after the inferred writes, if they show it, and the last revision that they compared with.
+    later: LaterComparison,
+    /// Whether the key exists after the inferred writes, if they show it, and the last revision that they compared
+    /// with.
     exists: Option<bool>,
     compared: i64,
 }
 
 impl History {
-    pub(super) fn new(content: Option<Content>, stored_at: Option<i64>, is_object: bool) -> Self {
+    pub(super) fn new(content: Option<Content>, stored_at: Option<i64>, later: LaterComparison) -> Self {
         // No key is written at revision 1.
-        Self { content, stored_at, is_object, exists: stored_at.map(|_| true), compared: 1, ..Self::default() }
+        Self { content, stored_at, later, exists: stored_at.map(|_| true), compared: 1, ..Self::default() }
     }
 
     pub(super) fn take(&mut self, step: &Step<'_>) {
@@ -111,38 +124,51 @@ impl History {
 
     /// Asks what the write would have done to the account's version.
     fn check(&mut self, step: &Step<'_>) {
+        self.note_twin(step);
         let is_unleased = step.lease == Lease::None;
         match (step.guard, self.stored_at) {
             // Neither can have left a key behind.
             _ if self.content.is_none() && (step.lease == Lease::Missing || step.guard == Guard::Revision(1)) => return,
             (Guard::Always, _) => self.is_changed |= is_unleased,
             (Guard::Revision(0), _) if self.content.is_none() && is_unleased => self.created_at = Some(step.index),
-            (Guard::Revision(compared), Some(stored_at)) if compared < stored_at => {
-                let has_length = |(put, _): &(&PutRequest, _)| self.content.is_some_and(|it| it.len == put.value.len());
-                // Of several writes that compare with one revision, only the first can succeed.
-                if compared > self.twin_compared || self.twin.is_none() && compared == 0 {
-                    self.twin = step.put.filter(has_length).map(|(_, place)| place);
-                    self.twin_compared = compared;
-                }
-                return;
-            }
+            (Guard::Revision(compared), Some(stored_at)) if compared < stored_at => return,
             (Guard::Revision(compared), Some(stored_at)) => {
-                self.is_changed |= if compared == stored_at { is_unleased } else { self.is_object };
+                self.is_changed |=
+                    if compared == stored_at { is_unleased } else { self.later != LaterComparison::Nothing };
             }
             (Guard::Revision(_) | Guard::Unknown, _) => {}
         }
         (self.may_be_changed, self.is_followed) = (true, true);
     }
 
-    /// A client compares with a revision that it has seen. So if that is later than the one that the last successful write
-    /// compared with, it is the revision of that write.
+    fn note_twin(&mut self, step: &Step<'_>) {
+        let (Some(content), Some(stored_at), Some((put, place))) = (self.content, self.stored_at, step.put) else {
+            return;
+        };
+        let is_likelier = match step.guard {
+            Guard::Revision(compared) if compared >= stored_at => return,
+            // Of several writes that compare with one revision, only the first can succeed.
+            Guard::Revision(compared) => {
+                let is_first = compared > self.twin_compared;
+                self.twin_compared = self.twin_compared.max(compared);
+                is_first
+            }
+            Guard::Always | Guard::Unknown => put.lease == content.lease,
+        };
+        if put.value.len() == content.len && (is_likelier || self.twin.is_none()) {
+            self.twin = Some(place);
+        }
+    }
+
+    /// A client compares with a revision that it has seen. So if that is later than the one that the last successful
+    /// write compared with, it is the revision of that write.
     fn takes_effect(&self, step: &Step<'_>) -> bool {
         let stored_at = self.stored_at.filter(|_| self.inferred.is_none());
         step.lease != Lease::Missing
             && match (step.guard, stored_at) {
                 (Guard::Always, _) => true,
                 (Guard::Revision(compared), Some(stored_at)) => {
-                    compared == stored_at || self.is_object && compared > stored_at
+                    compared == stored_at || self.later == LaterComparison::Success && compared > stored_at
                 }
                 (Guard::Revision(0), None) => self.exists != Some(true),
                 (Guard::Revision(compared), None) => self.exists != Some(false) && compared > self.compared,

@@ -61,7 +61,8 @@ impl Refusals {
         Ok(refusals)
     }
 
-    /// Whether an alarm or a permission may have refused it. Even root is refused with a token from before a change of users.
+    /// Whether an alarm or a permission may have refused it. Even root is refused with a token from before a change of
+    /// users.
     pub(super) fn may_refuse(&self, index: u64, request: &Request) -> bool {
         let token = request.fields.header.as_ref().map_or(0, |header| header.auth_revision);
         index < self.alarms.max(self.users)

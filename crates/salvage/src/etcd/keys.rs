@@ -1,8 +1,8 @@
 //! Puts the records of a tree and the loose ones in order, and finds the gaps.
 //!
-//! Above the compact revision, no record has ever been removed. So a loose one counts like any other, and the numbers show
-//! what is missing, except for the end of a revision: only neighbours in a leaf or in the tree prove that. Below it, a
-//! loose record may have been removed long ago, so it is used only in place of a lost page.
+//! Above the compact revision, no record has ever been removed. So a loose one counts like any other, and the numbers
+//! show what is missing, except for the end of a revision: only neighbours in a leaf or in the tree prove that. Below
+//! it, a loose record may have been removed long ago, so it is used only in place of a lost page.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -48,8 +48,8 @@ pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, h
         }
     }
     let in_tree: Vec<RecordId> = parts.iter().flat_map(Part::records).collect();
-    // No compaction removes a value of its own revision. A tree that ends before one has an old page on the way to its end.
-    // That may be its top page, and then its beginning is lost too.
+    // No compaction removes a value of its own revision. A tree that ends before one has an old page on the way to its
+    // end. That may be its top page, and then its beginning is lost too.
     let is_at_compaction = |record: &Record| record.main == compact && !record.is_tombstone;
     if !is_after_loss && last_in_tree < Some(compact) && records.all.iter().any(is_at_compaction) {
         gaps.extend(in_tree.first().map(|id| Revision::default()..records[*id].revision()));

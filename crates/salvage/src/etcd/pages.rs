@@ -278,7 +278,8 @@ impl Scan<'_> {
         (!place.overlaps(&self.bad_blocks)).then_some(Page::Rows { place, first_key, inline_records })
     }
 
-    /// Keeps the valid records of the leaf at `offset`, and returns them if all are. `is_cut`: its overflow is incomplete.
+    /// Keeps the valid records of the leaf at `offset`, and returns them if all are. `is_cut`: its overflow is
+    /// incomplete.
     fn records_of(&mut self, page: &RawPage, bytes: &Bytes, offset: u64, is_cut: bool) -> Option<Range<RecordId>> {
         let first = self.records.next_id();
         let mut before: Option<Revision> = None;

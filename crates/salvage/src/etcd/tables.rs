@@ -89,7 +89,13 @@ pub(super) fn contradicted(state: &StoredState, log: &Log) -> Result<Vec<Table>,
         let fields = &request.fields;
         may_be_refused |= fields.auth_disable.is_some();
         may_be_full |= fields.alarm.as_ref().is_some_and(|alarm| alarm.action != 0);
-        let is_certain = (request.is_from_root() || !may_be_refused) && !(may_be_full && logged.kind == Kind::Leases);
+        // A user who has the role root, and has not got it since, had it then.
+        let is_from_admin = fields.header.as_ref().is_some_and(|header| {
+            let grant = Subject::Grant(header.username.clone(), ROOT.to_owned());
+            !expected.contains_key(&grant) && is_as_expected(tables, &grant, &Expected::Present)
+        });
+        let is_permitted = request.is_from_root() || is_from_admin || !may_be_refused;
+        let is_certain = is_permitted && !(may_be_full && logged.kind == Kind::Leases);
         let mut found = effects(fields);
         if let Some(change) = fields.auth_user_change_password.as_ref().filter(|it| added.contains_key(&it.name)) {
             // The user may not have existed yet.

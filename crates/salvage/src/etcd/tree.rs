@@ -104,13 +104,33 @@ impl Tree {
         if let Some(value) = bucket("key") {
             tree.parts = walker.parts(root, value);
             // No parent says where the top page must begin, so it counts only if nothing speaks against it.
-            let is_damaged = tree.parts.iter().any(|part| matches!(part, Part::Lost(_)));
-            if is_damaged || root_of(value).is_some_and(|top| walker.has_sibling_before(top)) {
-                tree.parts.splice(..0, lost_beginning(&tree.parts, records));
+            if has_lost(&tree.parts) || root_of(value).is_some_and(|top| tree.is_below_a_branch(&walker, top)) {
+                tree.parts.splice(..0, lost_beginning(&tree.parts, records, 0..records.next_id()));
             }
         }
-        tree.is_whole = tree.lost_tables.is_empty() && !tree.parts.iter().any(|part| matches!(part, Part::Lost(_)));
+        tree.is_whole = tree.lost_tables.is_empty() && !has_lost(&tree.parts);
         Ok(Some(tree))
+    }
+
+    /// Whether a branch shows that the page `top` is only a part of the real tree.
+    ///
+    /// A compaction may remove all siblings of a leaf, and their deletions may be overwritten before their values. So
+    /// against a tree that reaches the compact revision, only a branch counts that has every record up to there.
+    fn is_below_a_branch(&self, walker: &Walker<'_>, top: u64) -> bool {
+        let records = walker.records;
+        let reaches_compaction = |parts: &[Part]| Some(keys::end_of(parts, records).main) >= self.compact();
+        let has_more_keys = |branch: u64| {
+            let parts = walker.parts_below(branch);
+            !has_lost(&parts)
+                && reaches_compaction(&parts)
+                && lost_beginning(&self.parts, records, parts.iter().flat_map(Part::records)).is_some()
+        };
+        let mut branches = walker.branches_with_sibling_before(top).into_iter();
+        branches.any(|branch| !reaches_compaction(&self.parts) || has_more_keys(branch))
+    }
+
+    fn compact(&self) -> Option<i64> {
+        self.scheduled.max(self.finished)
     }
 
     /// Removes the rows of bucket `meta` that are no part of Dolmen's table.
@@ -135,7 +155,7 @@ impl Tree {
 
     /// The tree's records and tables, with loose records in place of its lost ones.
     pub(super) fn state(&self, pages: &Pages, records: &Records) -> StoredState {
-        let compact = self.scheduled.max(self.finished);
+        let compact = self.compact();
         let keys = keys::arrange(&self.parts, compact, records, &pages.has_predecessor);
         StoredState {
             records: keys.records,
@@ -154,7 +174,7 @@ impl Tree {
     pub(super) fn unbounded(&self, state: &StoredState, pages: &Pages, records: &Records) -> Option<StoredState> {
         let revision = state.revision?;
         let end = keys::end_of(&self.parts, records);
-        let before = lost_beginning(&self.parts, records);
+        let before = lost_beginning(&self.parts, records, 0..records.next_id());
         if before.is_none() && end.main == revision {
             return None;
         }
@@ -166,15 +186,19 @@ impl Tree {
     }
 }
 
-/// All before the first part, if the file has a key's last value there.
-fn lost_beginning(parts: &[Part], records: &Records) -> Option<Part> {
+fn has_lost(parts: &[Part]) -> bool {
+    parts.iter().any(|part| matches!(part, Part::Lost(_)))
+}
+
+/// All before the first part, if a key that one of `among` has there has its last value there too.
+fn lost_beginning(parts: &[Part], records: &Records, among: impl Iterator<Item = RecordId>) -> Option<Part> {
     let start = |part: &Part| match part {
         Part::Records(ids) => ids.clone().next().map(|id| records[id].revision()),
         Part::Lost(lost) => Some(lost.start),
     };
     let first = parts.iter().find_map(start).unwrap_or(Revision::end_of(MAX_REVISION));
     let mut last: HashMap<KeyId, &Record> = HashMap::new();
-    for record in records.all.iter().filter(|record| record.revision() < first && !record.is_marker()) {
+    for record in among.map(|id| &records[id]).filter(|record| record.revision() < first && !record.is_marker()) {
         last.insert(record.key, record);
     }
     for record in &records.all {
@@ -209,7 +233,8 @@ struct Walker<'a> {
 }
 
 impl<'a> Walker<'a> {
-    /// bbolt gives a child exactly its first key, so a page that was written for another place is almost always noticed.
+    /// bbolt gives a child exactly its first key, so a page that was written for another place is almost always
+    /// noticed.
     fn walk(&self, number: u64, from: Option<&'a [u8]>, to: Option<&'a [u8]>, depth: usize, met: &mut Vec<Met<'a>>) {
         let fits = |first: &[u8], last: &[u8]| from.is_none_or(|from| from == first) && to.is_none_or(|to| last < to);
         let page = self.pages.by_number.get(&number).filter(|_| depth < MAX_DEPTH);
@@ -228,19 +253,20 @@ impl<'a> Walker<'a> {
         }
     }
 
-    /// Whether any branch has a child that begins where this page does, after an intact child of the same kind.
-    fn has_sibling_before(&self, number: u64) -> bool {
+    /// The branches that have a child that begins where this page does, after an intact child of the same kind.
+    fn branches_with_sibling_before(&self, number: u64) -> Vec<u64> {
         let kind_and_key = |number: u64| match self.pages.by_number.get(&number)? {
             Page::Branch(children) => Some((true, children[0].0.to_vec())),
             Page::Records(ids) => Some((false, self.bolt_key(ids.start))),
             Page::Rows { .. } => None,
         };
-        let Some((is_branch, first)) = kind_and_key(number) else { return false };
-        self.pages.by_number.values().any(|page| {
+        let Some((is_branch, first)) = kind_and_key(number) else { return Vec::new() };
+        let has_sibling = |page: &Page| {
             let Page::Branch(children) = page else { return false };
             let before = children.iter().position(|(key, _)| *key == first).and_then(|at| at.checked_sub(1));
             before.is_some_and(|at| kind_and_key(children[at].1) == Some((is_branch, children[at].0.to_vec())))
-        })
+        };
+        self.pages.by_number.iter().filter(|(_, page)| has_sibling(page)).map(|(number, _)| *number).collect()
     }
 
     fn bolt_key(&self, id: RecordId) -> Vec<u8> {
@@ -282,22 +308,25 @@ impl<'a> Walker<'a> {
 
     /// The parts of bucket `key`, which is a row of the root bucket at `root`.
     fn parts(&self, root: u64, bucket: &[u8]) -> Vec<Part> {
-        let lost = || Part::Lost(revisions(None, None));
         let Some(root) = root_of(bucket).filter(|root| *root != 0) else {
             let inline = self.leaves(root).into_iter().find_map(|met| match met {
                 Met::Leaf(Page::Rows { inline_records, .. }) => inline_records.clone(),
                 _ => None,
             });
-            return vec![inline.map_or_else(lost, Part::Records)];
+            return vec![inline.map_or_else(|| Part::Lost(revisions(None, None)), Part::Records)];
         };
+        self.parts_below(root)
+    }
+
+    fn parts_below(&self, top: u64) -> Vec<Part> {
         let part = |met: Met<'_>| match met {
             Met::Leaf(Page::Records(ids)) => Part::Records(ids.clone()),
             // Dolmen writes an empty bucket as an empty page.
             Met::Leaf(Page::Rows { first_key, .. }) if first_key.is_empty() => Part::Records(0..0),
-            Met::Leaf(_) => lost(),
+            Met::Leaf(_) => Part::Lost(revisions(None, None)),
             Met::Lost(from, to) => Part::Lost(revisions(from, to)),
         };
-        self.leaves(root).into_iter().map(part).collect()
+        self.leaves(top).into_iter().map(part).collect()
     }
 }
 

@@ -79,7 +79,8 @@ impl LoggedValues {
         Ok(())
     }
 
-    /// Of records after the log's first entry, leaves out the values that no entry has, and if there are any, all deletions.
+    /// Of records after the log's first entry, leaves out the values that no entry has, and if there are any, all
+    /// deletions.
     pub(super) fn without_foreign(&self, records: &Records, ids: Vec<RecordId>) -> Result<Vec<RecordId>, Error> {
         let mut own = Vec::new();
         for id in ids.iter().filter(|id| !records[**id].is_tombstone) {
@@ -92,8 +93,8 @@ impl LoggedValues {
     }
 }
 
-/// Whether each sector's share of two values is either equal, or different from its first bytes on. `offset`: that of the
-/// stored one in its file.
+/// Whether each sector's share of two values is either equal, or different from its first bytes on. `offset`: that of
+/// the stored one in its file.
 fn differs_by_sectors(stored: &[u8], logged: &[u8], offset: usize) -> bool {
     let first_bytes = (SECTOR_BYTES - offset % SECTOR_BYTES).min(stored.len());
     let is_replaced = |stored: &[u8], logged: &[u8]| {

@@ -1,7 +1,7 @@
 //! The entries that the tables already include meet the tables of a later moment when they are replayed.
 //!
-//! A request may then be accepted that was refused, or the reverse. The number of revisions does not always show that: a
-//! put too many can make a later comparison fail.
+//! A request may then be accepted that was refused, or the reverse. The number of revisions does not always show that:
+//! a put too many can make a later comparison fail.
 
 use std::collections::HashMap;
 

@@ -222,7 +222,8 @@ impl Plan {
     }
 }
 
-/// The entry after which those up to `index` can be applied again without another result. `last` made the last revision.
+/// The entry after which those up to `index` can be applied again without another result. `last` made the last
+/// revision.
 fn repeat_from(log: &Log, last: u64, index: u64) -> Result<u64, Error> {
     for logged in log.up_to(index).iter().rev().take_while(|logged| logged.index > last) {
         if matches!(logged.kind, Kind::Users | Kind::Tables) && log.request(logged)?.lifts_refusals() {

@@ -14,7 +14,7 @@ use prost::Message;
 use crate::member::{Member, commit, edit, entries, find};
 use crate::requests::{Request, create, delete, grant, put, revoke};
 
-fn puts(prefix: &str) -> Vec<Request> {
+pub fn puts(prefix: &str) -> Vec<Request> {
     (0..5).map(|number| put(&format!("{prefix}{number}"), &format!("value of {prefix}{number}"), 0)).collect()
 }
 
@@ -143,7 +143,7 @@ fn a_deletion_with_a_damaged_key_may_have_deleted_any_other() {
 fn a_lease_stays_revoked_if_the_log_has_only_its_grant() {
     let stored = [puts("key"), vec![grant(1), revoke(1)]].concat();
     let report = Member::new(&stored, &stored[..6]).salvage();
-    assert!(report.is_exact() && report.leases == 0, "{report:?}");
+    assert!(report.losses == [Loss::IncompleteLog] && report.leases == 0, "{report:?}");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn an_interruption_leaves_no_temporary_folder() {
 }
 
 /// Commits a transaction that sets the database's index in the log.
-fn commit_index(database: &mut Vec<u8>, index: u64) {
+pub fn commit_index(database: &mut Vec<u8>, index: u64) {
     let row = (Bytes::from("consistent_index"), Bytes::copy_from_slice(&index.to_be_bytes()));
     commit(database, |edit| edit.replace(b"meta", &BTreeMap::from([row])).unwrap());
 }

@@ -2,9 +2,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test has real files")]
 
+mod access;
 mod drawn;
 mod evidence;
+mod files;
 mod history;
 mod member;
 mod requests;
+mod restores;
 mod sources;
+mod values;

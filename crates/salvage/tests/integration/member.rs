@@ -9,6 +9,7 @@ use dolmen_bolt::{BoltReader, BoltWriter, Edit, PagePlan};
 use dolmen_env::{Mono, RealDisk, SimDisk};
 use dolmen_machine::{Config, Machine};
 use dolmen_proto::raftpb::{Entry, HardState};
+use dolmen_proto::walpb::Snapshot;
 use dolmen_salvage::{Error, Options, Report, Source};
 use dolmen_types::MemberId;
 use dolmen_wal::{Metadata, Wal, WalOptions};
@@ -59,6 +60,11 @@ impl Member {
 
     /// `appends`: entries, each list followed by a hard state with their term and this commit index.
     pub fn with_log(stored: &[Request], appends: &[(Vec<Entry>, u64)]) -> Self {
+        Self::with_snapshot_record(stored, appends, None)
+    }
+
+    /// The same, with a snapshot record of this index after the first list.
+    pub fn with_snapshot_record(stored: &[Request], appends: &[(Vec<Entry>, u64)], mut index: Option<u64>) -> Self {
         let member = Self { dir: tempfile::tempdir().unwrap() };
         fs::create_dir_all(member.path("snap")).unwrap();
         fs::write(member.database(), database_of(stored)).unwrap();
@@ -70,6 +76,9 @@ impl Member {
         for (entries, commit) in appends {
             term = entries.last().map_or(term, |last| last.term);
             wal.append(Some(&HardState { term, vote: 0, commit: *commit }), entries).unwrap();
+            if let Some(index) = index.take() {
+                wal.append_snapshot(&Snapshot { index, term, conf_state: None }).unwrap();
+            }
             wal.sync().unwrap();
         }
         wal.close().unwrap();

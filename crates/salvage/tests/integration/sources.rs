@@ -6,6 +6,7 @@ use std::fs;
 use bytes::Bytes;
 use dolmen_bolt::raw::RawPage;
 use dolmen_bolt::{BoltReader, PAGE_SIZE, Source as _};
+use dolmen_proto::etcdserverpb::request_op::Request as Operation;
 use dolmen_salvage::{Loss, Options, Reason, Report, Source, Step, Verdict};
 
 use crate::history::State;
@@ -28,18 +29,18 @@ fn updates() -> Vec<Request> {
 }
 
 /// A member whose log does not have the `old` requests any more.
-fn aged(old: &[Request], recent: &[Request]) -> Member {
+pub fn aged(old: &[Request], recent: &[Request]) -> Member {
     Member::new(&[old, recent].concat(), &[&vec![Request::default(); old.len()], recent].concat())
 }
 
-fn salvage(member: &Member) -> (Report, BTreeMap<String, String>) {
+pub fn salvage(member: &Member) -> (Report, BTreeMap<String, String>) {
     let (report, snapshot) = member.salvage_with(None).unwrap();
     let state = State::of(&BoltReader::open(snapshot).unwrap().source().unwrap(), report.revision);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (report, state.keys.values().map(|stored| (text(&stored.key), text(&stored.value))).collect())
 }
 
-fn doubts(report: &Report) -> Vec<(&str, Reason)> {
+pub fn doubts(report: &Report) -> Vec<(&str, Reason)> {
     report.doubtful.iter().map(|doubt| (str::from_utf8(&doubt.key).unwrap(), doubt.reason)).collect()
 }
 
@@ -123,6 +124,64 @@ fn a_top_page_that_has_a_sibling_is_only_a_part_of_the_tree() {
     });
     let (report, keys) = salvage(&member);
     assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
+}
+
+/// Commits the records and positions of another database. The earlier pages stay in the file.
+fn commit_state(database: &mut Vec<u8>, records: &BTreeMap<Bytes, Bytes>, other: &[u8]) {
+    commit(database, |edit| {
+        edit.replace(b"key", records).unwrap();
+        edit.replace(b"meta", &rows(other, b"meta")).unwrap();
+    });
+}
+
+#[test]
+fn a_lone_leaf_that_a_compaction_has_left_brings_no_deleted_key_back() {
+    let mut requests = [old_keys(), vec![delete("key00")]].concat();
+    requests.extend((0..20).map(|number| put("status", &value("status", number), 0)));
+    requests.extend((1..KEYS).map(|number| delete(&format!("key{number:02}"))));
+    requests.push(put("status", &"last".repeat(1000), 0));
+    let mut database = database_of(&requests);
+    requests.push(compact(requests.len() as i64 + 1));
+    let deletion = database.windows(5).rposition(|window| window == b"key00").unwrap() / PAGE_SIZE * PAGE_SIZE;
+    database[deletion..deletion + PAGE_SIZE].fill(0);
+    let (member, compacted) = (aged(&requests, &[]), database_of(&requests));
+    for _ in 0..2 {
+        commit_state(&mut database, &rows(&compacted, b"key"), &compacted);
+    }
+    fs::write(member.database(), database).unwrap();
+    let report = member.salvage();
+    assert!(report.is_exact() && report.keys == 1, "{report:?}");
+}
+
+#[test]
+fn a_tree_with_more_keys_loses_if_they_were_deleted() {
+    let old = [old_keys(), vec![delete("key00"), put("last", "1", 0)]].concat();
+    let member = aged(&old, &[compact(KEYS as i64 + 3)]);
+    let (mut database, compacted) = (database_of(&old), fs::read(member.database()).unwrap());
+    // The first leaf is still that from before the compaction.
+    let mut records = rows(&compacted, b"key");
+    records.extend(rows(&database, b"key").pop_first());
+    commit_state(&mut database, &records, &compacted);
+    fs::write(member.database(), &database).unwrap();
+    let (report, keys) = salvage(&member);
+    assert!(report.is_exact() && !keys.contains_key("key00"), "{report:?}");
+
+    // Once both trees have that leaf, only a free page has the deletion.
+    commit_state(&mut database, &records, &compacted);
+    fs::write(member.database(), &database).unwrap();
+    let (report, keys) = salvage(&member);
+    assert!(doubts(&report) == [("key00", Reason::Contradicted)] && !keys.contains_key("key00"), "{report:?}");
+}
+
+#[test]
+fn a_failed_deletion_of_a_range_does_not_hide_a_certain_one() {
+    let mut certain = delete("job");
+    certain.delete_range.as_mut().unwrap().range_end = "jobs".into();
+    let mut failed = update("missing", "", 1000);
+    failed.txn.as_mut().unwrap().success[0].request = certain.delete_range.clone().map(Operation::RequestDeleteRange);
+    let requests = |third| [put("job1", "1", 0), failed.clone(), third, put("last", "1", 0), compact(4)];
+    let (report, keys) = salvage(&Member::new(&requests(put("other", "1", 0)), &requests(certain)));
+    assert!(doubts(&report) == [("job1", Reason::Contradicted)] && !keys.contains_key("job1"), "{report:?}");
 }
 
 #[test]

@@ -50,6 +50,7 @@ pub fn print_json(report: &Report, target: Option<&Path>) {
         .uint("replayedEntries", report.replayed_entries)
         .uint("voters", report.voters as u64)
         .texts("damagedFiles", &damaged_files)
+        .text_or_none("usedCopy", &report.used_copy.as_deref().map(Path::to_string_lossy).unwrap_or_default())
         .list("lost", report.losses.iter().map(loss))
         .texts("limits", &limits(report))
         .raw("doubtful", &json::list(report.doubtful.iter().map(doubt)));
@@ -85,7 +86,8 @@ fn summary(report: &Report, target: Option<&Path>) -> Vec<String> {
         None => format!("A snapshot would have {content}. Nothing was written."),
     };
     let damaged = report.damaged_files.iter().map(|path| format!("damaged: {}", path.display()));
-    [vec![written, basis], first_few(damaged.collect())].concat()
+    let copy = report.used_copy.iter().map(|path| format!("  read in place of db: {}", path.display()));
+    [vec![written, basis], copy.collect(), first_few(damaged.collect())].concat()
 }
 
 /// Indents the first lines, and counts the others.
