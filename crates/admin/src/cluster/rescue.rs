@@ -32,7 +32,7 @@ impl SurveyedMember {
 
     /// Whether the verdict would rest on its unverified status. That it runs is also known if it is heard.
     pub fn needs_naming(&self) -> bool {
-        self.is_unverified && (!self.is_heard || self.leader() != 0)
+        self.is_unverified && (!self.is_heard || self.leader() != 0 && !self.member.is_learner)
     }
 
     fn leader(&self) -> u64 {
@@ -102,7 +102,11 @@ pub enum Verdict<'a> {
 impl<'a> Verdict<'a> {
     /// Interprets the result of [`survey`].
     pub fn of(asked: &'a [SurveyedMember]) -> Self {
-        if let Some(led) = asked.iter().find(|asked| !asked.is_unverified && asked.leader() != 0) {
+        // A learner never calls an election, so it keeps naming a leader that has stepped down.
+        let voters = || asked.iter().filter(|asked| !asked.member.is_learner && asked.status.is_some());
+        let voters_lack_leader = voters().next().is_some() && voters().all(|voter| voter.leader() == 0);
+        let mut led = asked.iter().filter(|asked| !asked.is_unverified && asked.leader() != 0);
+        if let Some(led) = led.find(|asked| !asked.member.is_learner || !voters_lack_leader) {
             return Self::HasLeader(led.leader());
         }
         if asked.iter().any(SurveyedMember::needs_naming) {
@@ -144,6 +148,15 @@ mod tests {
             let named = answering(Default::default());
             let asked = [SurveyedMember { is_unverified: true, is_heard, ..named.clone() }, named];
             assert_eq!(Verdict::of(&asked), verdict);
+        }
+    }
+
+    #[test]
+    fn the_leader_of_a_learner_does_not_count_against_the_voters() {
+        for is_unverified in [false, true] {
+            let mut learner = answering(pb::StatusResponse { leader: 2, ..Default::default() });
+            (learner.member.is_learner, learner.is_unverified, learner.is_heard) = (true, is_unverified, is_unverified);
+            assert_eq!(Verdict::of(&[learner, answering(Default::default())]), Verdict::CompareLogs);
         }
     }
 
