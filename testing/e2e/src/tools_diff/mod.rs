@@ -28,6 +28,7 @@ mod mirrors;
 mod offline;
 mod play;
 mod prose;
+mod resolver;
 mod txn;
 mod utl;
 mod watch;
@@ -87,6 +88,7 @@ pub fn tests() -> impl Iterator<Item = Test> {
 
 fn compare(scenario: &Scenario, dolmen: &Path) -> Result<String> {
     obey_interrupts()?;
+    resolver::start()?;
     let (go, ours) = tools(dolmen)?;
     let Tally { lines, equal, kept, not_compared, faults } =
         judge(scenario, &play::play(scenario, &go)?, &play::play(scenario, &ours)?);
