@@ -58,7 +58,7 @@ pub fn endpoints(suite: &Suite) -> Result {
     let silent = TcpListener::bind(&closed).map_err(|error| error.to_string())?;
     suite.fault("a server that says nothing", &suite.ctl(&closed), "fail reach.answer", "does not answer");
     std::thread::spawn(move || silent.incoming().for_each(drop));
-    suite.fault("a server that closes everything", &suite.ctl(&closed), "fail reach.answer", "limit of connections");
+    suite.fault("a server that closes everything", &suite.ctl(&closed), "fail reach.answer", "closes new connections");
     let closed = format!("127.0.0.1:{}", free_ports(1)?[0]);
     let other = suite.start(1, &[])?;
     let mixed = suite.ctl(&format!("{},{}", cluster.client(0), other.client(0)));
