@@ -125,13 +125,17 @@ impl<'a> Copy<'a> {
             });
         }
         let applied = ends.last().map_or(0, |(last, ..)| last.saturating_sub(unapplied));
-        let Some((_, segment, end)) = ends.into_iter().rfind(|(index, ..)| *index <= applied) else { return Ok(()) };
+        let mut earlier = ends.into_iter().rev().filter(|(index, ..)| *index <= applied);
+        let Some((_, segment, end)) = earlier.next() else { return Ok(()) };
+        let last_begins = earlier.next().filter(|(_, at, _)| *at == segment).map_or(0, |(.., end)| end);
         let (file, _) = self.open(&segments[segment])?;
         for _ in 0..rng.range(1, 4) {
             let start = rng.below(end as u64) as usize / 512 * 512;
             let len = (*rng.pick(&[1, 512, PAGE_SIZE, 16 * PAGE_SIZE])).min(end - start);
             io(file.write_all_at(&filling(rng, len, true), start as u64))?;
             self.damages.push(format!("{len} applied bytes of the log at {start}"));
+            // Without its last entry, the log ends before the database, as one does that has lost later writes.
+            self.is_harmless &= unapplied > 0 || start + len <= last_begins;
         }
         self.has_whole_log = false;
         Ok(())
