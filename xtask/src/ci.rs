@@ -25,6 +25,9 @@ const FRESH_SEEDS: u64 = 300;
 
 const SCRIPT: Need = Need::Program("script", "util-linux has it");
 
+/// These only compute, so they run beside the scenarios, which mostly wait.
+pub const BACKGROUND: &[&str] = &["clippy", "features", "sim", "loom", "vet"];
+
 pub const STAGES: &[Stage] = &[
     Stage {
         name: "format",
@@ -137,12 +140,6 @@ pub const STAGES: &[Stage] = &[
         run: || go::build(scenarios::GO_PROGRAMS),
     },
     Stage {
-        name: "scenarios",
-        what: "the short scenarios and outside suites: `cargo xtask scenarios --ci`",
-        needs: &[Need::Build, Need::Go, nextest::INSTALLED],
-        run: || scenarios::run(&["--ci", plan::NO_BUILD]),
-    },
-    Stage {
         name: "clippy",
         what: "lint all Rust, including tests and examples",
         needs: &[Need::Program("cargo-clippy", "run `rustup component add clippy`")],
@@ -171,6 +168,12 @@ pub const STAGES: &[Stage] = &[
         what: "lint Go files, except the modules that import Kubernetes",
         needs: &[Need::Go],
         run: || lint::go(&lint::KUBERNETES_MODULES),
+    },
+    Stage {
+        name: "scenarios",
+        what: "the short scenarios and outside suites: `cargo xtask scenarios --ci`",
+        needs: &[Need::Build, Need::Go, nextest::INSTALLED],
+        run: || scenarios::run(&["--ci", plan::NO_BUILD]),
     },
     Stage {
         name: "console",

@@ -9,6 +9,7 @@
 
 mod asan;
 mod attempts;
+mod background;
 mod candidate;
 mod chart;
 mod ci;
@@ -101,9 +102,9 @@ fn main() -> ExitCode {
             [flag, name, filters @ ..] if flag == "--crate" => runner::one(name, filters),
             _ => runner::quick(rest),
         },
-        "ci" => return plan::run(command, ci::STAGES, |_| None, rest),
+        "ci" => return plan::run(command, ci::STAGES, ci::BACKGROUND, |_| None, rest),
         "nightly" => match nightly::take_server(rest) {
-            Ok(rest) => return plan::run(command, nightly::STAGES, candidate::record, &rest),
+            Ok(rest) => return plan::run(command, nightly::STAGES, &[], candidate::record, &rest),
             Err(why) => Err(why),
         },
         "gate" => match gate::run(rest) {

@@ -8,6 +8,7 @@ use std::process::{Command, ExitCode};
 use std::time::Instant;
 
 use crate::attempts::{self, End};
+use crate::background::Background;
 use crate::run::{self, Result, Tally};
 use crate::{candidate, go, member, skips};
 
@@ -18,7 +19,7 @@ pub const BUILD: &str = "build";
 pub const NO_BUILD: &str = "--no-build";
 
 /// The line between the output of the stages and their results. `.ci/run` looks for it too.
-const SUMMARY: &str = "\n=== summary\n";
+pub const SUMMARY: &str = "\n=== summary\n";
 
 /// Where the attempts of a stage are kept, if anywhere.
 pub type Records = fn(&Stage) -> Option<PathBuf>;
@@ -65,7 +66,9 @@ impl Need {
 /// `N passed, N failed, N skipped`. `--list` prints the stages.
 ///
 /// Without names, stages that have passed according to `records` do not run again.
-pub fn run(command: &str, stages: &[Stage], records: Records, arguments: &[String]) -> ExitCode {
+///
+/// The stages that `background` names run beside those that follow the first of them. Their output comes last.
+pub fn run(command: &str, stages: &[Stage], background: &[&str], records: Records, arguments: &[String]) -> ExitCode {
     if arguments == ["--list"] {
         stages.iter().for_each(|stage| println!("{:14} {}", stage.name, stage.what));
         return ExitCode::SUCCESS;
@@ -82,7 +85,15 @@ pub fn run(command: &str, stages: &[Stage], records: Records, arguments: &[Strin
     selected.retain(|stage| !built || stage.name != BUILD);
     let begin = Instant::now();
     let mut progress = Progress { summary: String::new(), built, records, resumes: names.is_empty() };
-    progress.run(&selected);
+    let is_background = |stage: &&Stage| background.contains(&stage.name);
+    let (first, rest) = selected.split_at(selected.iter().position(is_background).unwrap_or(selected.len()));
+    progress.run(first);
+    let (beside, others): (Vec<&Stage>, Vec<&Stage>) = rest.iter().copied().partition(is_background);
+    if others.is_empty() || !progress.built {
+        progress.run(rest);
+    } else {
+        progress.run_together(command, &beside, &others);
+    }
     let total = Tally::now();
     println!("{SUMMARY}{}\nxtask {command} took {:.0} s\n{total}", progress.summary, begin.elapsed().as_secs_f64());
     run::flush();
@@ -105,6 +116,15 @@ impl Progress {
                 self.summary.push_str(&format!("{:14} FAILED: {why}\n", stage.name));
             }
         }
+    }
+
+    fn run_together(&mut self, command: &str, background: &[&Stage], others: &[&Stage]) {
+        let started = Background::start(command, &background.iter().map(|stage| stage.name).collect::<Vec<_>>());
+        self.run(others);
+        self.summary += &started.and_then(Background::finish).unwrap_or_else(|why| {
+            run::count(0, 1);
+            format!("{:14} FAILED: {why}\n", "background")
+        });
     }
 
     /// Fails only if the stage's record cannot be read or written.

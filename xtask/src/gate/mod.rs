@@ -19,7 +19,7 @@ use crate::{attempts, candidate, dist, nightly, skips};
 /// Runs `cargo xtask gate`. Without names of stages, it succeeds only if the whole gate has passed.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
     let arguments = nightly::take_server(arguments)?;
-    let run_plan = || plan::run("gate", STAGES, |stage| record(stage).ok(), &arguments);
+    let run_plan = || plan::run("gate", STAGES, &[], |stage| record(stage).ok(), &arguments);
     if arguments == ["--list"] {
         return Ok(run_plan());
     }
