@@ -105,8 +105,10 @@ pub async fn identify(
     if config.force_new_cluster || marked {
         let mut known = first_start::known_members(disk, layout, &machine_config(config))?;
         if known.is_empty() {
-            // The store is behind the log and contains no members yet.
+            // The store is behind the log and contains no members yet. The flags need not be those of the founding, so
+            // the id that they give for this member may not be its own.
             known = founders(config);
+            known.iter_mut().filter(|member| member.name == config.name).for_each(|member| member.id = own.member_id);
         }
         force_new_cluster::check(&client, own, &known, marked).await?;
         if dolmen_node::alone::accept_incomplete_log(&**disk, layout)? {
