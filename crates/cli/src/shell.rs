@@ -69,6 +69,8 @@ pub struct Suggestion {
     variables: Vec<(String, String)>,
     words: Vec<String>,
     args: Vec<String>,
+    /// An argument would be taken for a subcommand, unless it follows `--`.
+    has_subcommand_name: bool,
     /// Already quoted.
     flags: Vec<String>,
     /// The running command's flags that select the cluster.
@@ -139,6 +141,12 @@ impl Suggestion {
     pub fn arg(mut self, arg: &str) -> Self {
         self.args.push(arg.to_owned());
         self
+    }
+
+    /// Like [`Suggestion::arg`], for a user's text that may equal one of the command's `subcommands`.
+    pub fn arg_beside(mut self, arg: &str, subcommands: &[&str]) -> Self {
+        self.has_subcommand_name |= self.args.is_empty() && subcommands.contains(&arg);
+        self.arg(arg)
     }
 
     /// Adds `--name`.
@@ -224,7 +232,7 @@ impl fmt::Display for Suggestion {
         for (name, value) in self.carried.iter().chain(self.discovered.iter().filter(|_| !self.discovers)) {
             write!(flags, " --{name}={}", quote(value))?;
         }
-        if self.args.iter().any(|arg| arg.starts_with('-')) {
+        if self.has_subcommand_name || self.args.iter().any(|arg| arg.starts_with('-')) {
             write!(f, "{flags} --{args}")
         } else {
             write!(f, "{args}{flags}")

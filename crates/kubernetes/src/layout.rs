@@ -40,6 +40,18 @@ impl Layout {
         }
     }
 
+    /// Adds the prefix of another API server in the same store. It may lie below one of the others.
+    #[must_use]
+    pub fn and(mut self, prefix: &str) -> Self {
+        for root in Self::of(prefix).roots {
+            if !self.roots.contains(&root) {
+                let outer = self.roots.iter().position(|known| root.starts_with(known));
+                self.roots.insert(outer.unwrap_or(self.roots.len()), root);
+            }
+        }
+        self
+    }
+
     /// The ranges (start, end) of all objects.
     pub fn ranges(&self) -> Vec<(Bytes, Bytes)> {
         self.roots.iter().cloned().map(range).collect()
@@ -78,6 +90,16 @@ mod tests {
 
     fn name(key: &str) -> Name<'_> {
         Layout::default().name(key.as_bytes()).expect("the key of an object")
+    }
+
+    #[test]
+    fn a_key_belongs_to_the_innermost_of_several_prefixes() {
+        let layout = Layout::default().and("/blue").and("/registry/green").and("/blue");
+        assert_eq!(layout.ranges().len(), 5);
+        for root in ["/registry/", "/blue/", "/registry/green/"] {
+            let key = format!("{root}secrets/shop/a");
+            assert_eq!(layout.name(key.as_bytes()).map(|name| name.root), Some(root.as_bytes()));
+        }
     }
 
     #[test]
