@@ -72,6 +72,11 @@ impl CatchUp {
         Self { disk, log, behind: BTreeMap::new(), snapshot: BTreeSet::new() }
     }
 
+    /// Whether a member gets its entries from the log on disk, and so needs no snapshot.
+    pub(super) fn is_serving(&self, id: u64) -> bool {
+        MemberId::new(id).is_some_and(|id| self.behind.contains_key(&id))
+    }
+
     /// Forgets all followers, when another member leads.
     pub(super) fn clear(&mut self) {
         self.behind.clear();

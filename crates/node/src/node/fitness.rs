@@ -92,7 +92,9 @@ impl Node {
         };
         self.reports.stalled = self.voters().filter(hangs).collect();
         shared.set_stalled_voters(&self.reports.stalled);
-        shared.set_awaiting_snapshots(self.awaiting_snapshots());
+        let mut awaiting = self.awaiting_snapshots();
+        awaiting.retain(|id| !self.catch_up.is_serving(*id));
+        shared.set_awaiting_snapshots(awaiting);
         shared.set_store_backlog(self.store_backlog() as u64);
     }
 

@@ -381,3 +381,25 @@ fn a_failed_handover_to_a_higher_priority_is_not_repeated_soon() {
     // In election timeouts: the pause, and the comparisons after it.
     assert!(counts.iter().filter(|count| **count == 1).count() >= 69, "{counts:?}");
 }
+
+/// A member with a full disk raises the alarm if the leader says that the others cannot commit without it.
+#[test]
+fn a_follower_that_is_served_from_the_log_on_disk_keeps_up() {
+    for on_disk in [dolmen_node::LOG_DISK_BYTES, 0] {
+        let mut group = Group::with(&|config| (config.log_bytes, config.log_disk_bytes) = (8 << 10, on_disk));
+        let leader = group.elect(&[1, 2, 3]);
+        let away = 1 + leader % 3;
+        group.members[&leader].node.shared().set_peers(Arc::new(Connected(vec![1, 2, 3])));
+        let member = group.members.remove(&away).unwrap();
+        for at in 0..200 {
+            group.put(leader, &format!("k{at}"), &"v".repeat(1000));
+        }
+        group.members.insert(away, member);
+        // The chunk is still being written when the leader is asked.
+        group.hang(away);
+        (0..ELECTION_TICKS / 2).for_each(|_| group.tick(&[1, 2, 3]));
+        let state = group.members[&leader].node.raft().progress().find(|(id, _)| *id == away).unwrap().1.state;
+        assert_eq!(state, dolmen_raft::ProgressState::Snapshot);
+        assert_eq!(group.handle(leader).keeps_up_with_leader(id_of(away)), on_disk > 0);
+    }
+}
