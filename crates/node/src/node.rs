@@ -186,8 +186,8 @@ impl Config {
     pub const SLOW_APPLY_NANOS: u64 = 100_000_000;
     /// Default of [`Config::watch_near_revisions`]: revisions this recent are nearly always still in memory.
     pub const WATCH_NEAR_REVISIONS: i64 = 256;
-    /// Default of [`Config::watch_slice_bytes`]: a response stays below the 4 MiB that most clients accept.
-    pub const WATCH_SLICE_BYTES: usize = 1 << 20;
+    /// Default of [`Config::watch_slice_bytes`].
+    pub const WATCH_SLICE_BYTES: usize = dolmen_watch::Config::SLICE_BYTES;
 
     /// The election timeout, before raft randomizes it.
     pub fn election_nanos(&self) -> u64 {

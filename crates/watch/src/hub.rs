@@ -62,6 +62,11 @@ pub struct Config {
     pub seed: u64,
 }
 
+impl Config {
+    /// Default of [`Config::slice_bytes`]: a response stays below the 4 MiB that most clients accept.
+    pub const SLICE_BYTES: usize = 1 << 20;
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -70,7 +75,7 @@ impl Default for Config {
             max_request_bytes: 1_572_864,
             progress_interval: Duration::from_secs(600),
             near_revisions: 256,
-            slice_bytes: 1 << 20,
+            slice_bytes: Self::SLICE_BYTES,
             queue_bytes: 128 << 20,
             seed: 0,
         }
