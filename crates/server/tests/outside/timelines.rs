@@ -166,6 +166,19 @@ fn a_flag_left_in_place_is_refused_while_the_others_have_not_elected_yet() {
 }
 
 #[test]
+fn a_member_that_is_forced_before_its_store_has_members_does_not_count_itself_twice() {
+    let cluster = Cluster::new();
+    stop(cluster.start([0, 1]));
+    // As after a kill before the store's first sync.
+    std::fs::remove_dir_all(cluster.data(0).join("member/store")).expect("a store");
+    crate::kept_files::add_empty_store(&cluster.data(0));
+    // Its name and peer URL give another id than it has.
+    let mut rescued = Start { flags: &["--force-new-cluster"], ..Start::on(&cluster.data(0)) }.spawn();
+    rescued.wait_until_ready();
+    rescued.run("ctl put k v").ok();
+}
+
+#[test]
 fn a_flag_left_in_place_after_a_rescue_does_not_remove_the_new_members() {
     let cluster = Cluster::new();
     stop(cluster.start([0, 1]));
