@@ -193,7 +193,16 @@ export interface Plan {
   edits: Edit[];
   totalEdits: number;
   /** `partial`: some of its keys are outside the scope. */
-  deletion: { id: Revision; time: number; partial: boolean; whole: boolean; kind: string; name: Raw } | null;
+  deletion: {
+    id: Revision;
+    time: number;
+    partial: boolean;
+    /** How many of the written keys the list of deletions does not count. */
+    generated: number;
+    whole: boolean;
+    kind: string;
+    name: Raw;
+  } | null;
   /** The first keys that the plan overwrites, from their current values to the restored ones. */
   differences: { key: Raw; diff: Diff }[];
   at: Moment;

@@ -399,6 +399,9 @@ impl<'a> Comparison<'a> {
                     plan.warn(Warning::MaybeDeleting, &key);
                 }
             }
+            if let (Some(then), Some(now)) = (&then, &now) {
+                plan.note_created_again(scope, then, now);
+            }
             plan.changed.push(key);
         } else if is_kept {
             plan.created += 1;

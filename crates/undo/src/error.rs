@@ -32,6 +32,10 @@ pub enum UndoError {
          versions were dropped)"
     )]
     ThinnedRun(i64),
+    #[error(
+        "run {0} has written keys that you may not read: continuing or reverting it needs permission for all of them"
+    )]
+    RunOfOthers(i64),
     #[error("run {0} has not written any keys")]
     NothingWritten(i64),
     #[error("run {id} cannot be reverted as a whole: {obstacle}")]
@@ -42,8 +46,8 @@ pub enum UndoError {
     NoDeletion(Alternatives),
     #[error("nothing of that name exists now, or existed at that moment")]
     NoSuchName(Alternatives),
-    #[error("there are Kubernetes objects under several prefixes: {}", .0.join(", "))]
-    SeveralPrefixes(Vec<&'static str>),
+    #[error("there are Kubernetes objects under several prefixes: {}", dolmen_cli::escape::line(.0.join(", ")))]
+    SeveralPrefixes(Vec<String>),
     #[error("the history has no deletion {0} in this scope")]
     NoSuchDeletion(i64),
     #[error("the history has no deletion of this Helm release")]

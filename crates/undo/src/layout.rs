@@ -1,31 +1,9 @@
 //! The keys that undo treats specially: those of Kubernetes, and its own records.
 
-use dolmen_client::{Client, Code};
-use dolmen_kubernetes::PREFIXES;
+pub(crate) mod detect;
+
 pub(super) use dolmen_kubernetes::resources::*;
 pub use dolmen_kubernetes::{DEFAULT_PREFIX, Layout, Name};
-
-use crate::error::UndoError;
-
-/// The well-known prefix that has keys which the user may read; [`DEFAULT_PREFIX`] if none has.
-///
-/// # Errors
-/// Several have keys; a connection error.
-pub(super) async fn detect_prefix(client: &Client) -> Result<&'static str, UndoError> {
-    let mut found = Vec::new();
-    for prefix in PREFIXES {
-        match client.get(format!("{prefix}/")).prefix().limit(1).keys_only(true).await {
-            Ok(first) => found.extend(first.kvs.first().map(|_| prefix)),
-            Err(error) if error.code() == Code::PermissionDenied => {}
-            Err(error) => return Err(UndoError::Read(error)),
-        }
-    }
-    match found[..] {
-        [] => Ok(DEFAULT_PREFIX),
-        [prefix] => Ok(prefix),
-        _ => Err(UndoError::SeveralPrefixes(found)),
-    }
-}
 
 /// The prefix of the keys of all runs; followed by the revision at which the plan was made, in decimal.
 pub const RUNS: &[u8] = b"dolmen/undo/";

@@ -15,6 +15,7 @@
 //! | stage | files |
 //! |---|---|
 //! | run the stages in order | `apply/driver.rs` |
+//! | find the API servers' prefixes | `layout/detect.rs` |
 //! | read changes | Dolmen's: `source/history.rs`; etcd's, as a history: `source/log.rs` |
 //! | find the deletions (rules: `docs/internals/undo.md`) | `find/finder.rs`; changed keys: `find/edits.rs` |
 //! | choose among them, and select their keys | `find/choice.rs`, `plan/selection.rs` |
@@ -25,7 +26,7 @@
 //! | keep out what the API server cannot read | `review/readable.rs` |
 //! | cancel a running deletion | `apply/cancel.rs` |
 //! | apply the plan so that it can be interrupted, resumed and reverted | `apply/journal.rs`; on etcd also `apply/created.rs` |
-//! | name what is still missing | `find/losses.rs` |
+//! | name what is still missing | `find/losses.rs`, `plan/dependents.rs` |
 //! | write manifests for `kubectl create`, from any source | `manifests.rs` |
 //! | word a deletion, a plan, a warning or a result | [`text`] |
 //!

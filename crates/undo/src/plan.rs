@@ -3,6 +3,7 @@
 //! A plan is determined by two revisions, the one to restore and the one at which it was made, so it can be
 //! reconstructed from them: that is how an interrupted undo run is resumed ([`crate::apply::journal`]).
 
+pub(crate) mod dependents;
 pub(crate) mod order;
 pub(crate) mod owners;
 pub(crate) mod selection;
@@ -158,6 +159,8 @@ pub struct Plan {
     pub is_scope_empty: bool,
     /// The keys that were modified after `at`, and that keep their current values.
     pub changed: Vec<Bytes>,
+    /// The plain keys among `changed` that were deleted and created again, each with a revision that has its old value.
+    pub created_again: BTreeMap<Bytes, i64>,
     /// The number of keys that were created after `at`, and that are not deleted.
     pub created: usize,
     pub leased: usize,
@@ -245,6 +248,11 @@ impl Plan {
         })
     }
 
+    /// Whether the plan writes Kubernetes objects as plain keys, because their prefix is not known.
+    pub fn has_unrecognized_objects(&self) -> bool {
+        self.warnings.get(&Warning::Unchecked).into_iter().flatten().any(|key| self.layout.name(key).is_none())
+    }
+
     /// Whether the plan cancels the deletion of a namespace or CRD.
     pub fn cancels_deletion(&self) -> bool {
         self.warnings.contains_key(&Warning::StillDeleting)
@@ -299,6 +307,15 @@ impl Plan {
     pub(super) fn warn_unusable(&mut self, warning: Warning, key: &Bytes) {
         self.warn(warning.clone(), key);
         self.unusable.insert(key.clone(), warning);
+    }
+
+    /// Notes a key that keeps its current value, if it is a plain one that somebody has created again.
+    pub(super) fn note_created_again(&mut self, scope: &Scope, old: &KeyValue, current: &KeyValue) {
+        let is_lasting = old.lease == 0 && current.lease == 0 && scope.exclusion(&old.key).is_none();
+        if is_lasting && old.create_revision != current.create_revision && self.layout.name(&old.key).is_none() {
+            let revision = scope.member(&old.key).map_or(self.at.revision, |member| member.before);
+            self.created_again.insert(Bytes::copy_from_slice(&old.key), revision);
+        }
     }
 
     pub(super) fn leave_to_controller(&mut self, resource: &str) {

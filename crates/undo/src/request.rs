@@ -5,8 +5,10 @@ use dolmen_admin::history::prefix_range;
 use dolmen_client::Client;
 
 use crate::error::UndoError;
-use crate::layout::{DEFAULT_PREFIX, Layout, detect_prefix};
+use crate::layout::detect::{self, Prefixes};
+use crate::layout::{DEFAULT_PREFIX, Layout, RUNS};
 use crate::scope::Scope;
+use crate::source::history::Range;
 
 /// A request to restore keys, or to revert the undo run with an id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,8 +27,11 @@ pub struct Restore {
     pub with_leased: bool,
     pub with_volatile: bool,
     pub force: bool,
-    /// The API server's `--etcd-prefix`. Empty: `/registry` for a namespace or CRD, and otherwise any well-known one.
+    /// The API server's `--etcd-prefix`. Empty: `/registry` for a namespace or CRD, and otherwise any well-known or
+    /// detected one.
     pub etcd_prefix: String,
+    /// `None` until [`Restore::detect_prefix`] has run. The journal does not store it.
+    pub detected: Option<Detected>,
     /// If there are any: only the keys of the deletions with these ids.
     pub deletions: Vec<i64>,
     /// The `--include` patterns. Like those in `exclude`, each matches a key or a group of keys in the printed plan.
@@ -34,6 +39,15 @@ pub struct Restore {
     pub exclude: Vec<Bytes>,
     /// Set by `--since`: list the changes made after the source's point, and revert only those that `include` matches.
     pub edits: Option<EditFilter>,
+}
+
+/// What a request has to know about the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Detected {
+    /// The prefixes of further API servers whose objects the request may cover.
+    prefixes: Vec<String>,
+    /// If the user may read only some keys: those, without the journal.
+    readable: Vec<Range>,
 }
 
 /// The keys to restore.
@@ -111,6 +125,29 @@ impl Target {
     pub fn is_whole_deletion(&self) -> bool {
         matches!(self, Self::Release(_) | Self::Deletions)
     }
+
+    /// Whether the target is a name that each API server may have.
+    fn is_of_one_cluster(&self) -> bool {
+        self.is_container() || matches!(self, Self::Release(_))
+    }
+
+    /// Whether all keys begin with `folder`.
+    fn is_within(&self, folder: &[u8]) -> bool {
+        match self {
+            Self::Keys(keys) => keys.iter().all(|key| key.starts_with(folder)),
+            Self::Prefix(prefix) => prefix.starts_with(folder),
+            _ => false,
+        }
+    }
+
+    /// Whether any key may begin with `folder`.
+    fn overlaps(&self, folder: &[u8]) -> bool {
+        match self {
+            Self::Keys(keys) => keys.iter().any(|key| key.starts_with(folder)),
+            Self::Prefix(prefix) => prefix.starts_with(folder) || folder.starts_with(prefix),
+            _ => true,
+        }
+    }
 }
 
 impl Source {
@@ -131,6 +168,7 @@ impl Restore {
             with_volatile: false,
             force: false,
             etcd_prefix: String::new(),
+            detected: None,
             deletions: Vec::new(),
             include: Vec::new(),
             exclude: Vec::new(),
@@ -147,13 +185,74 @@ impl Restore {
         self
     }
 
+    /// Finds the prefixes of Kubernetes' keys, unless the user gave one, and the keys that the user may read.
+    ///
+    /// # Errors
+    /// Several API servers may have the requested name; a connection error.
+    pub async fn detect_prefix(&mut self, client: &Client) -> Result<(), UndoError> {
+        self.detect(client, self.etcd_prefix.is_empty()).await
+    }
+
+    /// Like [`Restore::detect_prefix`], for the request of an earlier run, which has already chosen its API server.
+    ///
+    /// # Errors
+    /// A connection error.
+    pub async fn detect_again(&mut self, client: &Client) -> Result<(), UndoError> {
+        self.detect(client, self.etcd_prefix.is_empty() && !self.target.is_of_one_cluster()).await
+    }
+
+    async fn detect(&mut self, client: &Client, is_prefix_open: bool) -> Result<(), UndoError> {
+        if self.detected.is_some() {
+            return Ok(());
+        }
+        let permissions = detect::readable(client).await;
+        let mut readable = permissions.as_ref().map(|it| it.clip(&prefix_range(b""))).unwrap_or_default();
+        readable.retain(|range| *range != prefix_range(RUNS));
+        self.detected = Some(Detected { prefixes: Vec::new(), readable });
+        if is_prefix_open {
+            self.use_prefixes(detect::prefixes(client, &self.target, &permissions.unwrap_or_default()).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Chooses among the prefixes of a store or snapshot, for a request that names none.
+    pub(crate) fn use_prefixes(&mut self, Prefixes { well_known, mut others }: Prefixes) -> Result<(), UndoError> {
+        let target = &self.target;
+        let detected = self.detected.get_or_insert_default();
+        others.retain(|prefix| target.overlaps(format!("{prefix}/").as_bytes()));
+        let needs_one = target.is_of_one_cluster() || !detected.readable.is_empty();
+        match (&well_known[..], &others[..]) {
+            (_, [own]) if target.is_within(format!("{own}/").as_bytes()) => own.clone_into(&mut self.etcd_prefix),
+            ([], [own]) if needs_one => own.clone_into(&mut self.etcd_prefix),
+            ([], [_, _, ..]) if target.is_of_one_cluster() => return Err(UndoError::SeveralPrefixes(others)),
+            ([_, _, ..], _) if target.is_container() => return Err(UndoError::SeveralPrefixes(well_known)),
+            ([own], _) if target.is_container() && own != DEFAULT_PREFIX => own.clone_into(&mut self.etcd_prefix),
+            _ if target.is_of_one_cluster() => {}
+            _ => {
+                others.retain(|prefix| !detected.prefixes.contains(prefix));
+                detected.prefixes.extend(others);
+            }
+        }
+        Ok(())
+    }
+
+    /// The prefixes below which the request takes keys for Kubernetes objects.
+    pub fn layout(&self) -> Layout {
+        match &self.etcd_prefix[..] {
+            "" if self.target.is_container() => Layout::of(DEFAULT_PREFIX),
+            "" => self.detected.iter().flat_map(|it| &it.prefixes).fold(Layout::default(), |all, it| all.and(it)),
+            prefix => Layout::of(prefix),
+        }
+    }
+
     /// The keys and kinds of changes that the request covers.
     pub fn scope(&self) -> Scope {
-        let is_default = self.target.is_container() && self.etcd_prefix.is_empty();
-        let layout = Layout::of(if is_default { DEFAULT_PREFIX } else { &self.etcd_prefix });
+        let layout = self.layout();
+        let readable = self.detected.as_ref().map(|it| it.readable.clone()).unwrap_or_default();
         let objects = layout.ranges();
         let scope = Scope {
-            ranges: vec![prefix_range(b"")],
+            ranges: if readable.is_empty() { vec![prefix_range(b"")] } else { readable.clone() },
+            readable,
             layout,
             include: self.include.clone(),
             exclude: self.exclude.clone(),
@@ -165,7 +264,8 @@ impl Restore {
         };
         // Keys that are named explicitly are restored even if controllers recreate them.
         match &self.target {
-            Target::All | Target::Deletions => scope,
+            Target::All => Scope { ranges: vec![prefix_range(b"")], ..scope },
+            Target::Deletions => scope,
             Target::Release(_) => Scope { is_release: true, ..scope },
             Target::Keys(keys) => {
                 let ranges = keys.iter().map(|key| (key.clone(), Bytes::new())).collect();
@@ -194,20 +294,15 @@ impl UndoRequest {
         }
     }
 
-    /// Fills in the prefix of Kubernetes' keys, if the user left it open.
+    /// See [`Restore::detect_prefix`]. A revert takes the prefix of its run.
     ///
     /// # Errors
     /// The prefix is ambiguous; a connection error.
     pub async fn detect_prefix(&mut self, client: &Client) -> Result<(), UndoError> {
-        if let Self::Restore(Restore { target: Target::Namespaces(_) | Target::Crd(_), etcd_prefix, .. }) = self
-            && etcd_prefix.is_empty()
-        {
-            let detected = detect_prefix(client).await?;
-            if detected != DEFAULT_PREFIX {
-                detected.clone_into(etcd_prefix);
-            }
+        match self {
+            Self::Restore(restore) => restore.detect_prefix(client).await,
+            Self::Revert(_) => Ok(()),
         }
-        Ok(())
     }
 
     /// The request with its point in time fixed at a revision, so that it always gives the same plan.
@@ -223,4 +318,17 @@ impl UndoRequest {
         }
         self
     }
+}
+
+/// The prefixes below which the keys of `target` are Kubernetes objects, for commands that only read. `etcd_prefix`: the
+/// one that the user gave, or empty.
+///
+/// # Errors
+/// A connection error.
+pub async fn detect_layout(client: &Client, target: Target, etcd_prefix: &str) -> Result<Layout, UndoError> {
+    let mut restore = Restore { etcd_prefix: etcd_prefix.to_owned(), ..Restore::new(target, Source::Deletion) };
+    if etcd_prefix.is_empty() {
+        restore.detect_prefix(client).await?;
+    }
+    Ok(restore.layout())
 }

@@ -7,9 +7,10 @@ use dolmen_admin::history::Filter;
 use dolmen_types::KeyRange;
 
 use crate::deletion::{Member, Members};
-use crate::layout::{CRDS, Layout, NAMESPACES, is_record};
+use crate::layout::{CRDS, Layout, NAMESPACES, Name, is_record};
 use crate::origin::Origin;
 use crate::rows;
+use crate::source::history;
 
 /// The longest name of a namespace in Kubernetes.
 const MAX_FILTER: usize = 63;
@@ -20,6 +21,8 @@ pub struct Scope {
     pub layout: Layout,
     /// The ranges (start, end) to read.
     pub ranges: Vec<(Bytes, Bytes)>,
+    /// If the user is known to be allowed to read only some keys: those ranges.
+    pub readable: Vec<(Bytes, Bytes)>,
     /// Only Kubernetes objects in these namespaces, if there are any.
     pub namespaces: Vec<Bytes>,
     /// Only the CustomResourceDefinition of this name, its objects, and what they own.
@@ -86,6 +89,16 @@ impl Scope {
         self.namespaces.iter().any(|wanted| !found.contains(&wanted[..]))
     }
 
+    /// The ranges in which to look for deletions, if the user may not read all keys. Related keys are only looked for
+    /// among the objects of the scope's API server.
+    pub(super) fn searched_by_tenant(&self) -> Vec<(Bytes, Bytes)> {
+        let objects = history::within(&self.readable, self.layout.ranges());
+        let is_inside = |(start, end): &(Bytes, Bytes)| {
+            objects.iter().any(|(first, last)| first <= start && start < last && end <= last && end[..] != [0])
+        };
+        if self.ranges.iter().all(is_inside) { objects } else { self.ranges.clone() }
+    }
+
     /// The keys that the user has named one by one.
     pub(super) fn single_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.ranges.iter().filter(|(_, end)| end.is_empty()).map(|(key, _)| key)
@@ -113,6 +126,17 @@ impl Scope {
     /// The selector that excludes a key.
     pub(super) fn exclusion(&self, key: &[u8]) -> Option<&Bytes> {
         self.exclude.iter().find(|selector| rows::matches(selector, key))
+    }
+
+    /// Accepts the `--exclude` patterns that match one of these related keys, although they may match no key of the plan.
+    pub(super) fn accept_exclusions<'a>(&mut self, related: impl Iterator<Item = &'a Bytes> + Clone) {
+        let is_related = |selector: &&Bytes| related.clone().any(|key| rows::matches(selector, key));
+        self.matched.extend(self.exclude.iter().filter(is_related).cloned());
+    }
+
+    /// Whether the object is in one of the scope's namespaces, if it has any.
+    pub(super) fn has_namespace(&self, name: &Name) -> bool {
+        self.namespaces.is_empty() || self.namespaces.iter().any(|wanted| name.namespace == Some(wanted))
     }
 
     /// Whether a Job or CronJob from a snapshot may be restored: either the user's options accept that it may run

@@ -18,15 +18,16 @@ use dolmen_proto::mvccpb::KeyValue;
 use dolmen_unpack::Opener;
 use jiff::Timestamp;
 
-use self::dependents::Dependents;
 use crate::deletion::Deletion;
 use crate::error::{SnapshotError, UndoError};
 use crate::find::choice;
 use crate::find::losses::{self, Cause, Loss, Losses};
-use crate::layout::{CLASSES, Layout, NAMESPACES, VOLUMES, deletion_cascades, is_record};
+use crate::layout::detect::{self, Prefixes};
+use crate::layout::{CLASSES, DEFAULT_PREFIX, Layout, NAMESPACES, VOLUMES, deletion_cascades, is_record};
 use crate::object::{NEEDED_BY_PODS, Object, Progress};
 use crate::origin::{Origin, SavedState};
 use crate::plan::Plan;
+use crate::plan::dependents::Dependents;
 use crate::plan::selection::Selection;
 use crate::request::{Restore, Source};
 use crate::rows;
@@ -81,6 +82,8 @@ pub struct Snapshot {
     pub(super) resources: Resources,
     /// The namespace `kube-system`, whose UID identifies a cluster.
     pub(super) system: Option<KeyValue>,
+    /// The prefixes of all API servers in a file.
+    prefixes: BTreeSet<String>,
 }
 
 /// The keys whose changes are read from a file.
@@ -143,6 +146,14 @@ impl Snapshot {
         // What went with a deletion may be outside the scope, such as the Secret of a workload.
         let logged = if restore.deletions.is_empty() { Logged::Scope } else { Logged::AllObjects };
         let (mut snapshot, mut log) = Self::index(database, &scope, at, logged)?;
+        if restore.etcd_prefix.is_empty() {
+            let with_keys = Vec::from_iter(snapshot.has_objects().then_some(DEFAULT_PREFIX));
+            restore.use_prefixes(Prefixes::new(with_keys, &snapshot.prefixes))?;
+            if restore.layout().ranges() != scope.layout.ranges() {
+                drop((snapshot, log));
+                return Self::read(database, restore);
+            }
+        }
         log.compact(oldest);
         let past = log.reader(&scope.layout, Store::File(database), oldest, oldest);
         let select = async {
@@ -153,7 +164,7 @@ impl Snapshot {
                 }
                 return Self::of_selection(database, &log, selection);
             }
-            snapshot.dependents = Dependents::read(database, &snapshot, &restore.target, &scope)?;
+            snapshot.dependents = snapshot.dependents_in_file(database, &restore.target, &scope)?;
             if let Some(revision) = at {
                 snapshot.selection = Some(Selection::of_revision(&past, restore, revision, 0).await?);
             } else if matches!(restore.source, Source::Snapshot { .. }) {
@@ -207,6 +218,7 @@ impl Snapshot {
             has_checksum: false,
             resources: Resources::default(),
             system: None,
+            prefixes: BTreeSet::new(),
             is_foreign: false,
             helm_records: BTreeSet::new(),
         }
@@ -234,6 +246,7 @@ impl Snapshot {
             let name = layout.name(&kv.key);
             let is_held = scope.holds(&kv.key);
             state.revision = kv.mod_revision;
+            state.prefixes.extend(detect::prefix_of(&kv));
             log.note_renewal(layout, &kv);
             let is_logged = is_held || logged == Logged::AllObjects && name.is_some();
             if is_record(&kv.key) || is_logged && (scope.with_volatile || name.is_none_or(|it| it.resource != "events"))
@@ -367,9 +380,7 @@ impl Snapshot {
         };
         let mut scope = self.selection.as_ref().map_or(scope, |it| it.scope.clone());
         let earlier = self.earlier.iter().flat_map(|it| it.members.keys());
-        let related = self.dependencies.iter().chain(self.dependents.keys()).chain(earlier);
-        let is_related = |it: &&Bytes| related.clone().any(|key| rows::matches(it, key));
-        scope.matched.extend(scope.exclude.iter().filter(is_related).cloned());
+        scope.accept_exclusions(self.dependencies.iter().chain(self.dependents.keys()).chain(earlier));
         Scope { origin, ..scope }
     }
 
@@ -403,18 +414,12 @@ impl Snapshot {
         let needed =
             needed.filter_map(|key| Some((key.clone(), Loss { cause: plan.why_needed(key)?, deletion: None })));
         let mut lost: Losses = needed.collect();
-        for key in self.dependents.of_owners(created.iter().chain(&plan.recreated), scope) {
-            lost.entry(key.clone()).or_insert(Loss { cause: Cause::Owned, deletion: None });
-        }
-        for key in self.dependents.maybe_of_owners(created.iter().chain(&plan.recreated), layout) {
-            lost.entry(key.clone()).or_insert(Loss { cause: Cause::MaybeOwned, deletion: None });
-        }
         // If the newest state has nothing to restore, the file may have been saved after the mistake.
         if plan.steps.is_empty() && !scope.exact {
             let earlier = if self.suggested.is_empty() { &self.earlier } else { &self.suggested };
             lost.extend(earlier.iter().flat_map(|it| losses::of_deletion(it, scope, Cause::BeforeSnapshot)));
         }
-        plan.add_losses(scope, lost);
+        self.dependents.add_losses(plan, scope, lost);
     }
 
     /// The error for a requested name that is not in the snapshot.

@@ -117,6 +117,55 @@ pub enum Warning {
     MaybeOwned,
     /// The keys cannot be restored, because the history has dropped the requested values to save space.
     Thinned,
-    /// The user may not read the rest of the cluster, so nothing was checked.
+    /// Nothing was checked: the user may not read the rest of the cluster, or the objects are below no known prefix.
     Unchecked,
+}
+
+impl Warning {
+    /// The code by which programs know the warning. Several warnings may share one.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::NoHistory => "no_history",
+            Self::Unreadable(_) => "unreadable",
+            Self::FormatUnconfirmed => "format_unconfirmed",
+            Self::Terminating => "terminating",
+            Self::Overwritten => "overwritten",
+            Self::MaybeReplaced | Self::Replaced | Self::ContainerReplaced | Self::SettingsLost(_) => "replaced",
+            Self::AlreadyRan => "already_ran",
+            Self::MayRunAgain => "may_run_again",
+            Self::ReleaseHidden => "release_hidden",
+            Self::NewerRecords => "newer_records",
+            Self::InsideDeletion => "inside_deletion",
+            Self::OwnerGone { .. } => "owner_gone",
+            Self::Missing(_) => "missing",
+            Self::Thinned => "thinned",
+            Self::StillDeleting => "still_deleting",
+            Self::MaybeDeleting => "maybe_deleting",
+            Self::FinalizerLost => "finalizer_lost",
+            Self::DeletedMeanwhile => "deleted_meanwhile",
+            Self::StaysMarked => "stays_marked",
+            Self::ClaimReplaced => "claim_replaced",
+            Self::NodeGone => "node_gone",
+            Self::LeftBehind => "left_behind",
+            Self::Rewritten => "rewritten",
+            Self::DiskAtRisk => "disk_at_risk",
+            Self::ClaimGone => "claim_gone",
+            Self::VolumeGone(_) => "volume_gone",
+            Self::VolumeTaken(_) => "volume_taken",
+            Self::DiskErased | Self::DiskDeleted => "disk_deleted",
+            Self::AddressTaken { .. } => "address_taken",
+            Self::NodePorts(_) => "node_ports",
+            Self::Expires => "expires",
+            Self::NamespaceNotEmpty => "namespace_not_empty",
+            Self::OwnerInUse => "owner_in_use",
+            Self::NeedsOwner => "needs_owner",
+            Self::Encrypted => "encrypted",
+            Self::KeyUnknown(_) => "key_unknown",
+            Self::AddressesHidden => "addresses_hidden",
+            Self::JobPodsHidden => "job_pods_hidden",
+            Self::MaybeNeeded => "maybe_needed",
+            Self::MaybeOwned => "maybe_owned",
+            Self::Unchecked => "unchecked",
+        }
+    }
 }

@@ -328,7 +328,7 @@ fn formats(etcd: &mut Etcd) -> Result {
     const UNDO: &str = "undo --from formats.db /registry/limitranges/blog/a";
     etcd.put("limitranges/blog/a", json!({"apiVersion": "v1"}))?;
     etcd.all(&["snapshot save formats.db", "del /registry/limitranges/blog/a"])?;
-    etcd.expect(UNDO, 0, &["+ /registry/limitranges/blog/a", "nothing in the cluster shows"])?;
+    etcd.expect(UNDO, 0, &["+ /registry/limitranges/blog/a", "cannot confirm that the API server"])?;
     etcd.all(&["put /registry/limitranges/other/b k8s:enc:aescbc:v1:new:1"])?;
     etcd.expect(UNDO, 3, &["not encrypted, unlike newer objects", "--force"]).map(drop)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dolmen_client::authpb::Permission;
 use dolmen_client::authpb::permission::Type;
-use dolmen_client::{Client, Code, Error, pb, text};
+use dolmen_client::{Client, Code, Config, Error, pb, text};
 use dolmen_types::KeyRange;
 
 /// Maximum number of users, and of roles, to read: each takes a call.
@@ -47,6 +47,20 @@ pub async fn is_enabled_by_login(client: &Client, user: Option<(String, String)>
         Err(error) if !error.is(AUTH_FAILED) => Err(error),
         _ => Ok(true),
     }
+}
+
+/// The name in the login, or else in the client certificate.
+pub fn user_name(config: &Config) -> Option<String> {
+    if config.token.is_some() {
+        return None;
+    }
+    if let Some((name, _)) = &config.user {
+        return Some(name.clone());
+    }
+    let tls = config.tls.as_ref()?;
+    let file = tls.cert_file.as_ref()?;
+    let (_, certificate) = tls.certificates().into_iter().find(|(path, _)| path == file)?;
+    certificate.common_name
 }
 
 /// Users and roles, as far as the caller may see them.

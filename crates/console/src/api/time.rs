@@ -10,6 +10,7 @@ use dolmen_client::history::{self as pb, ActivityRequest};
 use dolmen_kubernetes::Layout;
 use dolmen_undo::deletion::{Deletion, Subject};
 use dolmen_undo::find::finder;
+use dolmen_undo::request::{Target, detect_layout};
 use dolmen_undo::text::deletions;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -84,12 +85,13 @@ pub async fn activity(session: &Session, Period { prefix, from, to, intervals }:
 
 pub async fn deletions(settings: &Settings, session: &Session, Period { prefix, from, to, .. }: Period) -> Outcome {
     let client = session.history().await?;
-    let mut found = finder::list(&client, &settings.layout, from, to).await?;
+    let layout = detect_layout(&client, Target::ANY_KEY, &settings.etcd_prefix).await.unwrap_or_default();
+    let mut found = finder::list(&client, &layout, from, to).await?;
     found.deletions.retain(|deletion| deletion.members.keys().any(|key| key.starts_with(&prefix.0)));
     let authors =
         RevisionAuthors::read(&client, found.deletions.iter().take(MAX_DELETIONS).map(|it| it.id).collect()).await?;
     let row = |deletion: &Deletion| {
-        let (kind, name) = subject(&settings.layout, deletion);
+        let (kind, name) = subject(&layout, deletion);
         json!({
             "id": deletion.id.to_string(),
             "time": deletion.time,

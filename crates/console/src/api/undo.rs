@@ -147,7 +147,7 @@ pub async fn plan(settings: &Settings, session: &Session, params: UndoParams) ->
     let warning = |text: &str, keys: &mut dyn ExactSizeIterator<Item = &bytes::Bytes>| json!({"text": text, "count": keys.len(), "keys": keys.take(MAX_LISTED).map(raw).collect::<Value>()});
     let mut warnings: Vec<Value> = notices.map(|text| warning(text, &mut std::iter::empty())).collect();
     for (one, keys) in &plan.warnings {
-        warnings.push(warning(&describe::explain(&request, &plan, one).1, &mut keys.iter()));
+        warnings.push(warning(&dolmen_undo::text::warnings::explain(&request, &plan, one), &mut keys.iter()));
     }
     if !plan.terminating.is_empty() {
         let text = "these objects are skipped, because the history only has them marked for deletion.";
@@ -177,6 +177,7 @@ pub async fn plan(settings: &Settings, session: &Session, params: UndoParams) ->
             "id": it.id.to_string(),
             "time": it.time,
             "partial": is_partial(it.id),
+            "generated": plan.steps.iter().filter(|(key, ..)| it.members.get(key).is_some_and(|it| it.is_generated)).count(),
             "whole": matches!(it.subject, Subject::Container(_)),
             "kind": kind,
             "name": raw(name),

@@ -197,7 +197,11 @@ function repositoryCard(repository, schedule, reload, signal) {
         archive ? duration(archive.lag) : "No archive",
         archive && `up to revision ${archive.revision}`,
       ),
-      figure("Last verified", verified ? ago(verified) : "Not yet", "each base is verified when it is made"),
+      figure(
+        "Last verified again",
+        verified ? ago(verified) : "Not yet",
+        "each base was first verified when it was made",
+      ),
       figure("Last drill", drill ? ago(drill.time) : "Never", drill && `recovered in ${duration(drill.took / 1000)}`),
     ),
     region(signal, (own) => content(repository, own)).element,

@@ -1,8 +1,8 @@
 //! Which keys doctor's user may read. Operators alert on denied calls, so doctor asks before it reads.
 
 use bytes::Bytes;
-use dolmen_admin::browse::access::Readable;
-use dolmen_client::{Client, Config, prefix_end, text};
+use dolmen_admin::browse::access::{Readable, user_name};
+use dolmen_client::{Client, prefix_end, text};
 
 use super::{CALL_TIMEOUT, Session};
 use crate::observations::{Contact, Missing};
@@ -45,18 +45,4 @@ impl Permissions {
         let refusal = (self.readable.clip(&range) != [range]).then_some(Missing::Denied);
         Session { skipped: self.session.skipped.clone().or(refusal), ..self.session.clone() }
     }
-}
-
-/// The name in the login, or else in the client certificate.
-fn user_name(config: &Config) -> Option<String> {
-    if config.token.is_some() {
-        return None;
-    }
-    if let Some((name, _)) = &config.user {
-        return Some(name.clone());
-    }
-    let tls = config.tls.as_ref()?;
-    let file = tls.cert_file.as_ref()?;
-    let (_, certificate) = tls.certificates().into_iter().find(|(path, _)| path == file)?;
-    certificate.common_name
 }

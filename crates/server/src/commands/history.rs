@@ -18,6 +18,7 @@ use dolmen_ctl::commands::get::range;
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::past;
 use dolmen_kubernetes::Layout;
+use dolmen_undo::request::{Target, detect_layout};
 use dolmen_undo::source::history;
 use jiff::ZonedDateTime;
 use similar::TextDiff;
@@ -28,6 +29,9 @@ use crate::connect::{self, Limit, Link};
 
 /// After this time, `--diff` settles for a diff that is correct but may be longer than necessary.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// If a read takes longer, `history` assumes the well-known prefixes of API servers.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of gaps in the history (ranges of discarded versions) that are listed individually.
 const MAX_LISTED_GAPS: usize = 10;
@@ -45,8 +49,9 @@ pub static COMMAND: Command = Command {
         Flag::text(
             "namespace",
             "",
-            "Show a Kubernetes namespace and its objects; with --prefix, only those below the key",
-        ),
+            "Show a Kubernetes namespace and its objects; with --prefix, only those below the key; may be repeated",
+        )
+        .repeatable(),
         ETCD_PREFIX,
         Flag::text("since", "", "Show changes since this time or revision (rev:N, 14:03, -20m, a date and time)"),
         Flag::text("until", "", "Show changes up to this time or revision; also --at").alias("at"),
@@ -68,55 +73,50 @@ pub static COMMAND: Command = Command {
 
 fn run(call: &Call) -> Result<(), Failure> {
     let now = ZonedDateTime::now();
-    let namespace = call.changed("namespace").then(|| call.text("namespace"));
-    if namespace.is_some_and(|name| name.is_empty() || name.contains('/') || call.changed("diff")) {
+    let namespaces = call.texts("namespace");
+    if call.changed("namespace") && call.text("namespace").is_empty()
+        || namespaces.iter().any(|name| name.is_empty() || name.contains('/') || call.changed("diff"))
+    {
         return Err(Failure::bad_args("--namespace takes the name of a namespace, and cannot be combined with --diff"));
-    }
-    if call.texts("namespace").len() > 1 {
-        return Err(Failure::bad_args("--namespace takes one name").hint("run history once for each"));
     }
     if !call.text("diff").is_empty() {
         return run_diff(call, &now);
     }
-    let layout = &Layout::of(call.text("etcd-prefix"));
-    let (key, range_end) = match (call.args(), namespace) {
-        ([_], _) => range(call.arg_bytes(0), None, call.boolean("prefix"), false),
-        ([], Some(_)) => {
-            // Requesting a single range that spans all prefixes returns the changes in revision order.
-            let (starts, ends): (Vec<_>, Vec<_>) = layout.ranges().into_iter().unzip();
-            (starts.into_iter().min().unwrap_or_default().into(), ends.into_iter().max().unwrap_or_default().into())
-        }
+    let target = match call.args() {
+        [_] if call.boolean("prefix") => Target::Prefix(call.arg_bytes(0).into()),
+        [_] => Target::Keys(vec![call.arg_bytes(0).into()]),
+        [] if !namespaces.is_empty() => Target::ANY_KEY,
         _ => {
             return Err(Failure::bad_args("history command needs one argument as key")
                 .hint("or give --namespace NAME; --prefix '' shows all keys"));
         }
     };
     let moment = |flag: &str| call.changed(flag).then(|| past::moment(flag, call.text(flag), &now)).transpose();
-    let is_object = range_end.is_empty() && layout.name(&key).is_some();
-    let author = Some(call.text("author")).filter(|author| !author.is_empty());
-    let has_objects = is_object || !range_end.is_empty() && may_have_objects(layout, &call.arg_bytes(0));
-    let by_default = is_object || has_objects && author.is_some();
-    let view = View {
-        values: call.boolean("values"),
-        field_managers: if call.changed("field-managers") { call.boolean("field-managers") } else { by_default },
-        author,
-        has_objects,
-        layout,
-        namespace,
-    };
-    let request = ChangesRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        from: moment("since")?,
-        to: moment("until")?,
-        keys_only: !view.values && !view.field_managers,
-    };
-    if request.from.zip(request.to).is_some_and(|(from, to)| is_reversed(from, to)) {
+    let (from, to) = (moment("since")?, moment("until")?);
+    if from.zip(to).is_some_and(|(from, to)| is_reversed(from, to)) {
         return Err(Failure::bad_args("--since is later than --until").hint(
             "give the earlier time or revision as --since; a time of day without a date is its most recent occurrence",
         ));
     }
-    connect::run(call, Limit::IfGiven, async |link| show(&link, request, view).await)
+    connect::run(call, Limit::IfGiven, async |link| {
+        // The history can be read without a quorum, which the detection needs.
+        let client = link.client.with_timeout(Some(DETECTION_TIMEOUT));
+        let layout = detect_layout(&client, target, call.text("etcd-prefix")).await.unwrap_or_default();
+        let (key, range_end) = keys(call, &layout);
+        let view = View::of(call, &layout, &namespaces, (&key, &range_end));
+        let keys_only = !view.values && !view.field_managers;
+        show(&link, ChangesRequest { key: key.into(), range_end: range_end.into(), from, to, keys_only }, view).await
+    })
+}
+
+/// The range to read.
+fn keys(call: &Call, layout: &Layout) -> (Vec<u8>, Vec<u8>) {
+    if !call.args().is_empty() {
+        return range(call.arg_bytes(0), None, call.boolean("prefix"), false);
+    }
+    // Requesting a single range that spans all prefixes returns the changes in revision order.
+    let (starts, ends): (Vec<_>, Vec<_>) = layout.ranges().into_iter().unzip();
+    (starts.into_iter().min().unwrap_or_default().into(), ends.into_iter().max().unwrap_or_default().into())
 }
 
 /// Whether keys with this prefix can be Kubernetes objects.
@@ -132,12 +132,29 @@ struct View<'a> {
     author: Option<&'a str>,
     has_objects: bool,
     layout: &'a Layout,
-    namespace: Option<&'a str>,
+    /// If there are any, only their objects are shown.
+    namespaces: &'a [String],
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
+    fn of(call: &'a Call, layout: &'a Layout, namespaces: &'a [String], (key, range_end): (&[u8], &[u8])) -> Self {
+        let is_object = range_end.is_empty() && layout.name(key).is_some();
+        let author = Some(call.text("author")).filter(|author| !author.is_empty());
+        let has_objects = is_object || !range_end.is_empty() && may_have_objects(layout, &call.arg_bytes(0));
+        let by_default = is_object || has_objects && author.is_some();
+        Self {
+            values: call.boolean("values"),
+            field_managers: if call.changed("field-managers") { call.boolean("field-managers") } else { by_default },
+            author,
+            has_objects,
+            layout,
+            namespaces,
+        }
+    }
+
     fn includes(&self, key: &[u8]) -> bool {
-        self.namespace.is_none_or(|wanted| self.layout.name(key).and_then(|it| it.namespace) == Some(wanted.as_bytes()))
+        let namespace = self.layout.name(key).and_then(|it| it.namespace);
+        self.namespaces.is_empty() || self.namespaces.iter().any(|wanted| namespace == Some(wanted.as_bytes()))
     }
 }
 
@@ -190,7 +207,7 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
     let (one_key, mut is_empty) = (request.range_end.is_empty(), true);
     let all = request.from.is_none_or(|from| from.revision == 0 && from.time < first.time);
     let since = request.from.unwrap_or_default().time;
-    let key_contains = view.namespace.map(|name| format!("/{name}").into()).unwrap_or_default();
+    let key_contains = if let [name] = view.namespaces { format!("/{name}").into() } else { Bytes::new() };
     let filter = Filter { key_contains, ..Filter::default() };
     let mut pages = changes(&client, request, filter).await.map_err(|error| past::refused(&error))?;
     let (mut named, mut gaps) = (Vec::new(), 0);

@@ -22,7 +22,7 @@ use dolmen_admin::authors::RevisionAuthors;
 use dolmen_cli::plan::{self, PLAN};
 use dolmen_cli::shell;
 use dolmen_cli::{Call, Command, Failure, Flag, ValueKind, escape, note};
-use dolmen_client::Client;
+use dolmen_client::{Client, Code};
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::past;
 use dolmen_ctl::process::{self, Stop};
@@ -160,7 +160,7 @@ pub(super) const AUTHOR: Flag =
     Flag::text("author", "", "List only deletions by this user, certificate name, address or cause");
 /// The flag `--etcd-prefix` of `undo`, `rewind`, `restore points`, `history` and `console`.
 pub(super) const ETCD_PREFIX: Flag =
-    Flag::text("etcd-prefix", "", "The API server's --etcd-prefix, if it is neither /registry nor /kubernetes.io");
+    Flag::text("etcd-prefix", "", "The API server's --etcd-prefix, to choose among several or if it is not detected");
 /// A flag that the commands `undo` and `rewind` both have.
 pub(super) const WAIT: Flag = Flag::new(
     "wait",
@@ -349,7 +349,18 @@ async fn plan_and_apply(
 
 async fn apply(link: &Link, driver: &mut PrintingDriver<'_>, proposal: Proposal) -> Result<Finished, UndoError> {
     let command = shell::join(&command_line(&proposal.request.clone().pinned(proposal.plan.at.revision)));
-    driver.apply(&link.client, proposal, command).await
+    driver.apply(&writer(link).await, proposal, command).await
+}
+
+/// The client through which a run writes. A shadow passes on only the writes of root, so other users write to its etcd.
+async fn writer(link: &Link) -> Client {
+    if let Some(options) = &link.options.etcd
+        && link.client.user_list().await.is_err_and(|error| error.code() == Code::PermissionDenied)
+        && let Ok(etcd) = options.clone().link(Limit::IfGiven).await
+    {
+        return etcd.client;
+    }
+    link.client.clone()
 }
 
 /// Whether to offer to cancel a deletion in progress: only if the command would prompt anyway, and `--wait` is not

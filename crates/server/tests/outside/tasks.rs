@@ -198,6 +198,7 @@ fn the_history_of_a_namespace_has_its_objects_and_no_namesakes() {
     assert_eq!(keys(""), inside);
     assert_eq!(keys("--at rev:3"), inside[..2]);
     assert_eq!(keys("--prefix /registry/secrets/"), inside[1..2]);
+    assert_eq!(keys("--namespace blog"), [&inside[..], &outside[1..2]].concat());
     assert_eq!(keys("--etcd-prefix /own"), outside[3..]);
     assert_eq!(member.run_as("", "history --namespace=").status.code(), Some(128));
 }

@@ -1,6 +1,9 @@
 //! Somebody deletes a prefix and has it back, by the commands that people give: the tool as a process, against a server that
 //! has compacted what was deleted.
 
+mod missing;
+mod tenants;
+
 use std::fs::File;
 use std::io::Write;
 use std::net::TcpListener;

@@ -12,12 +12,12 @@ use jiff::Timestamp;
 
 use crate::apply::cancel::{self, VolumeAtRisk};
 use crate::apply::created::Created;
-use crate::apply::journal::{Applied, Run, StoredRequest};
+use crate::apply::journal::{Applied, Run};
 use crate::apply::verify::{self, Reversed};
 use crate::error::UndoError;
 use crate::find::ongoing::Ongoing;
 use crate::find::{choice, losses};
-use crate::layout::NAMESPACES;
+use crate::layout::{NAMESPACES, detect};
 use crate::object::Object;
 use crate::plan::Plan;
 use crate::proposal::missing;
@@ -130,6 +130,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         request.detect_prefix(&self.history).await?;
         let saved = self.check_origin(&request, saved).await;
         let mut proposal = self.wait_and_plan(request, saved).await?;
+        detect::warn_of_unrecognized(&mut proposal.plan);
         let Plan { layout, lost, .. } = &mut proposal.plan;
         losses::keep_missing(&self.history, layout, lost).await?;
         Ok(proposal)
@@ -148,7 +149,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
             // The user chose a deletion rather than keys, so find the deletion first to learn which keys to wait for.
             // Kubernetes may delete more objects during the wait, so look it up again afterwards.
             UndoRequest::Restore(restore) if restore.target.is_whole_deletion() => loop {
-                let all = choice::find(&self.history, &request.scope(), None, 0).await?;
+                let all = choice::find(&self.history, restore, None, 0).await?;
                 let members = choice::members(&choice::choose(&self.history, &all, restore, &request.scope()).await?.0);
                 let is_final = members.values().any(|member| member.removed.is_none());
                 let waited = self.wait_for(Scope { members: Some(members), ..request.scope() }, begun).await?;
@@ -402,8 +403,8 @@ async fn plan_creations(client: &Client, request: UndoRequest) -> Result<Plan, U
 
 async fn plan_revert(client: &Client, id: i64, seen: i64) -> Result<Plan, UndoError> {
     let (run, mut scope, at) = (Run::find(client, id).await?, UndoRequest::Revert(id).scope(), history::revision(id));
-    if let StoredRequest::Typed(request) = &run.request {
-        scope.layout = request.scope().layout;
+    if let Some(restore) = run.original_request(client).await? {
+        scope.layout = restore.layout();
     }
     let created = if run.lists_created { Some(Created::read(client, id, run.done).await?) } else { None };
     let written = if let Some(created) = &created { created.revisions() } else { run.written(client).await? };
@@ -415,7 +416,8 @@ async fn plan_revert(client: &Client, id: i64, seen: i64) -> Result<Plan, UndoEr
         (scope.ranges, scope.untouched) = (history::ranges_by_folder(written.keys()), Some(written));
         Plan { is_without_history: true, ..Plan::of_past(&created, &scope, at, seen, Vec::new()).await? }
     } else {
-        (scope.ranges, scope.untouched) = (vec![(first.clone(), after(last))], Some(written));
+        scope.ranges = history::within(&run.ranges(client).await?.0, vec![(first.clone(), after(last))]);
+        scope.untouched = Some(written);
         Plan::of_past(client, &scope, at, seen, purges(client).await?).await?
     };
     match plan.obstacle {

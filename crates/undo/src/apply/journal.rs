@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use dolmen_admin::browse::pager::{Options, Pager};
 use dolmen_admin::history::{Filter, prefix_range};
 use dolmen_client::history::{ChangesRequest, Moment};
 use dolmen_client::{Client, Code, Delete, Error, Is, Put, compare, pb, text};
@@ -124,8 +125,10 @@ impl Run {
     /// # Errors
     /// No permission to read them; a connection error.
     pub async fn list(client: &Client) -> Result<Vec<Result<Run, UndoError>>, UndoError> {
-        let found = client.get(RUNS).range_end(CREATED).await.map_err(UndoError::Journal)?;
-        let mut runs: Vec<_> = found.kvs.iter().filter_map(Run::stored).collect();
+        let (mut pager, mut runs) = (Pager::new((RUNS.into(), CREATED.into())), Vec::new());
+        while let Some(page) = pager.next(client, Options::default()).await.map_err(UndoError::Journal)? {
+            runs.extend(page.kvs.iter().filter_map(Run::stored));
+        }
         runs.sort_by_key(|run| run.as_ref().map_or(i64::MAX, |run| run.id));
         Ok(runs)
     }
@@ -268,10 +271,40 @@ impl Run {
         }))
     }
 
+    /// The ranges in which to look for the run's writes: all keys or, for a user who may not read those, the run's scope.
+    /// Also whether the run can have written no other key.
+    pub(super) async fn ranges(&self, client: &Client) -> Result<(Vec<Range>, bool), UndoError> {
+        let all = vec![prefix_range(b"")];
+        if may_read(client, all.clone()).await? {
+            return Ok((all, true));
+        }
+        let Some(restore) = self.original_request(client).await? else { return Ok((all, true)) };
+        Ok((restore.scope().ranges, restore.include.is_empty() && !restore.target.is_whole_deletion()))
+    }
+
+    /// The request of this run or, through any number of reverts, of the run that it reverts. `None` for a record of
+    /// version 1, and if a record was deleted.
+    pub(super) async fn original_request(&self, client: &Client) -> Result<Option<Restore>, UndoError> {
+        let mut run = self.clone();
+        loop {
+            run = match run.request {
+                StoredRequest::Typed(UndoRequest::Restore(mut restore)) => {
+                    return restore.detect_again(client).await.map(|()| Some(restore));
+                }
+                // The ids must fall, so that edited records cannot form a cycle.
+                StoredRequest::Typed(UndoRequest::Revert(id)) if id < run.id => match Run::find(client, id).await {
+                    Err(UndoError::NoSuchRun(_)) => return Ok(None),
+                    found => found?,
+                },
+                StoredRequest::Typed(UndoRequest::Revert(_)) | StoredRequest::Command(_) => return Ok(None),
+            };
+        }
+    }
+
     /// The keys written by the undo run, with their revisions afterwards; 0: deleted.
     ///
     /// # Errors
-    /// The history does not reach back far enough, or may have lost one of the writes; no permission to read all keys.
+    /// The history does not reach back far enough, or may have lost one of the writes; no permission to read the keys.
     pub async fn written(&self, client: &Client) -> Result<BTreeMap<Bytes, i64>, UndoError> {
         let from = Some(Moment { revision: self.id, time: 0 });
         let of_run = ChangesRequest { key: self.key(), from, keys_only: true, ..ChangesRequest::default() };
@@ -282,17 +315,22 @@ impl Run {
             })
             .await?;
         let to = revisions.last().map(|last| Moment { revision: *last, time: 0 });
-        let all = Bytes::from_static(&[0]);
-        let of_all = ChangesRequest { key: all.clone(), range_end: all, from, to, keys_only: true };
+        let (ranges, covers_run) = self.ranges(client).await?;
         let mut written = BTreeMap::new();
-        let has_all_changes = client
-            .each_filtered_change(of_all, Filter::default(), |change| {
+        let mut has_all_changes = true;
+        for (key, range_end) in ranges {
+            let request = ChangesRequest { key, range_end, from, to, keys_only: true };
+            let read = client.each_filtered_change(request, Filter::default(), |change| {
                 let kv = change.kv.unwrap_or_default();
                 if revisions.contains(&kv.mod_revision) && !kv.key.starts_with(RUNS) {
                     written.insert(kv.key, if change.deleted { 0 } else { kv.mod_revision });
                 }
-            })
-            .await?;
+            });
+            has_all_changes &= read.await?;
+        }
+        if !covers_run && has_all_changes && (written.len() as u64) < self.done {
+            return Err(UndoError::RunOfOthers(self.id));
+        }
         // An undo run writes only the keys of its plan. If all of those were found, any gaps belong to other writers.
         // This does not hold for a version 1 run, which may have had two plans.
         let has_all_keys = matches!(self.request, StoredRequest::Typed(_)) && written.len() as u64 == self.keys;

@@ -11,9 +11,10 @@ use crate::find::choice::{self, Offers, in_scope};
 use crate::find::losses::{self, Cause, Loss, Losses};
 use crate::layout::{DEFAULT_PREFIX, Layout, NAMESPACES};
 use crate::plan::Plan;
+use crate::plan::dependents::Dependents;
 use crate::planted::Bug;
 use crate::request::{Release, Restore, Target};
-use crate::rows::{self, Reason};
+use crate::rows::Reason;
 use crate::scope::Scope;
 use crate::source::history::{self, Coverage, HistoryReader};
 use crate::warning::Warning;
@@ -30,6 +31,9 @@ pub(crate) struct Selection {
     pub others: Vec<Deletion>,
     offers: Offers,
     pub lost: Losses,
+    dependents: Dependents,
+    /// Changes after `at` may be missing from the source.
+    pub is_before_search: bool,
 }
 
 impl Selection {
@@ -38,7 +42,7 @@ impl Selection {
     pub async fn of_deletions(past: &impl HistoryReader, restore: &mut Restore, seen: i64) -> Result<Self, UndoError> {
         let scope = restore.scope();
         let coverage = past.coverage();
-        let all = choice::find(past, &scope, None, seen).await?;
+        let all = choice::find(past, restore, None, seen).await?;
         let (mut deletions, others) = choice::choose(past, &all, restore, &scope).await?;
         skip_compacted(&mut deletions, coverage.oldest);
         let mut selection = Self {
@@ -66,8 +70,10 @@ impl Selection {
             *restore = restore.clone().with_deletions(deletions.iter().map(|it| it.id));
             members = Some(choice::members(&deletions));
         }
-        Self { scope: Scope { members, ..restore.scope() }, deletions, others, ..selection }
-            .complete(restore, coverage.clock)
+        let scope = Scope { members, ..restore.scope() };
+        selection.dependents = Dependents::of_offers(past, &scope, &deletions, &selection.offers).await?;
+        selection.is_before_search = selection.at.is_some_and(|at| at < coverage.searched_after);
+        Self { scope, deletions, others, ..selection }.complete(restore, coverage.clock)
     }
 
     /// The keys of the request's scope at a revision.
@@ -79,15 +85,17 @@ impl Selection {
     ) -> Result<Self, UndoError> {
         let scope = restore.scope();
         let clock = past.coverage().clock;
-        let mut selection = Self { at: Some(revision), ..Self::default() };
+        let mut selection =
+            Self { at: Some(revision), is_before_search: revision < past.coverage().searched_after, ..Self::default() };
         if restore.target != Target::All {
-            let all = choice::find(past, &scope, Some(history::revision(revision)), seen).await?;
+            let all = choice::find(past, restore, Some(history::revision(revision)), seen).await?;
             let is_undone = |it: &&Deletion| {
                 let has_later_key = in_scope(it, &scope).any(|member| member.first > revision);
                 !it.is_routine() && has_later_key && choice::concerns(it, restore, &scope)
             };
             let undone: Vec<Deletion> = all.iter().filter(is_undone).cloned().collect();
             selection.offers = choice::offers(&all, &undone, &scope, clock);
+            selection.dependents = Dependents::of_offers(past, &scope, &undone, &selection.offers).await?;
             // Without times, a revision is the user's guess at where the mistake began, rather than a chosen state.
             if clock != Clock::Wall && !restore.exact {
                 selection.lost = losses::since(past, &undone, &scope, revision).await?;
@@ -115,9 +123,7 @@ impl Selection {
         if self.scope.members.is_none() {
             self.offers.retain(|key, _| !self.scope.names(key));
         }
-        let related = || self.offers.keys().chain(self.lost.keys());
-        let is_related = |selector: &&Bytes| related().any(|key| rows::matches(selector, key));
-        self.scope.matched = restore.exclude.iter().filter(is_related).cloned().collect();
+        self.scope.accept_exclusions(self.offers.keys().chain(self.lost.keys()));
         self.take_included(clock)?;
         if restore.target.is_whole_deletion() || restore.target.is_container() {
             self.scope.undecided = choice::maybe_owned(&self.offers, &self.deletions, &self.scope);
@@ -203,7 +209,7 @@ impl Selection {
             let cause = plan.why_needed(key).filter(|it| *it != Cause::OfCrd || *reason == Reason::OutsideScope(*id));
             lost.extend(cause.map(|cause| (key.clone(), Loss { cause, deletion: Some(*id) })));
         }
-        plan.add_losses(scope, lost);
+        self.dependents.add_losses(plan, scope, lost);
     }
 }
 
@@ -217,7 +223,7 @@ fn skip_compacted(deletions: &mut [Deletion], oldest: i64) {
 /// If the source does not show all keys of a deletion, the target that has them all. That is so if the deletion began
 /// before the searched revisions, or is an uninstall on etcd that has not ended.
 fn target_if_partial(deletions: &[Deletion], restore: &Restore, coverage: Coverage) -> Option<Target> {
-    let layout = Layout::of(&restore.etcd_prefix);
+    let layout = restore.layout();
     let whole = |deletion: &Deletion| match &deletion.subject {
         Subject::Container(key) if deletion.id <= coverage.searched_after => {
             let name = layout.name(key)?;

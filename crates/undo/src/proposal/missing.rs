@@ -18,6 +18,7 @@ pub use self::listing::{Listing, Loss, list};
 pub use self::origin::{Mismatch, mismatch};
 use crate::error::UndoError;
 use crate::find::finder;
+use crate::find::losses::Losses;
 use crate::layout::{Layout, NAMESPACES, SERVICES};
 use crate::object::{Object, is_equivalent};
 use crate::plan::Plan;
@@ -41,7 +42,7 @@ pub(crate) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
     if restore.deletions.is_empty() {
         require_names(snapshot, &scope)?;
     }
-    let layout = &scope.layout;
+    let layout = &restore.layout();
     let release = parts::find_release(snapshot, layout, &restore.target)?;
     let (seen, mut differences) = differences(client, snapshot, &scope).await?;
     // Ignore Events and changes to generated objects: the plan would not write them, and they are most of the
@@ -84,6 +85,8 @@ pub(crate) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
         then.insert(old.key.clone(), old);
     }
 
+    let dependents = snapshot.dependents_beyond_search(client, &restore.target, &scope).await?;
+    scope.accept_exclusions(dependents.keys());
     snapshot.check_selectors(&scope, &scope.include)?;
     snapshot.check_selectors(&scope, &scope.exclude)?;
     let needs_keys = then.values().any(|kv| is_encrypted(&kv.value));
@@ -106,6 +109,7 @@ pub(crate) async fn plan(client: &Client, restore: &Restore, snapshot: &Snapshot
         plan.warn(Warning::MaybeOwned, &key);
         plan.left_out.insert(key, Reason::MaybeOwned);
     }
+    dependents.add_losses(&mut plan, &scope, Losses::new());
     snapshot.complete_plan(&scope, &mut plan);
     // The source's own changes show what was deleted when.
     if !snapshot.deletions().is_empty() {
@@ -135,17 +139,13 @@ fn note_overwritten(scope: &Scope, plan: &mut Plan) {
 
 /// Whether the plan needs the values of a changed key, instead of only listing the key as kept.
 fn affects_plan(layout: &Layout, old: &KeyValue, current: &KeyValue) -> bool {
-    layout.name(&old.key).is_some_and(|name| {
-        let is_special = name.is_container()
-            || name.may_be_routine()
-            || matches!(name.resource, SERVICES | "statefulsets" | "cronjobs");
-        let is_uninstalled =
-            || name.helm_record().is_some() && Object::read(layout, current).is_some_and(|it| it.uninstalled);
-        is_special
-            || old.create_revision != current.create_revision
-            || Object::is_terminating(layout, current)
-            || is_uninstalled()
-    })
+    let is_created_again = old.create_revision != current.create_revision;
+    let Some(name) = layout.name(&old.key) else { return is_created_again && old.value != current.value };
+    let is_special =
+        name.is_container() || name.may_be_routine() || matches!(name.resource, SERVICES | "statefulsets" | "cronjobs");
+    let is_uninstalled =
+        || name.helm_record().is_some() && Object::read(layout, current).is_some_and(|it| it.uninstalled);
+    is_special || is_created_again || Object::is_terminating(layout, current) || is_uninstalled()
 }
 
 /// Fails if the plan writes objects whose namespace or CRD is being deleted. If `is_kubernetes` is set, it also fails

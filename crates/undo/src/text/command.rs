@@ -1,5 +1,6 @@
 //! Converts an undo request to the equivalent command line.
 
+use bytes::Bytes;
 use dolmen_cli::shell::Suggestion;
 use dolmen_cli::words;
 
@@ -99,7 +100,7 @@ pub fn suggest(request: &UndoRequest) -> Suggestion {
     let (name, flags, argument) = parts(request);
     let (exact, flags): (Vec<Flag>, Vec<Flag>) = flags.into_iter().partition(|(name, _)| *name == "exact");
     let command = Suggestion::here(&format!("dolmen {name}{}", if exact.is_empty() { "" } else { " --exact" }));
-    let command = argument.iter().fold(command, |command, argument| command.arg(argument));
+    let command = argument.iter().fold(command, |command, argument| command.arg_beside(argument, &["list"]));
     flags.into_iter().fold(command, |command, (name, value)| match value {
         Some(value) => command.flag(name, &value),
         None => command.switch(name),
@@ -108,12 +109,16 @@ pub fn suggest(request: &UndoRequest) -> Suggestion {
 
 /// The command that restores one more key from the state at `revision`. `exact`: the key exists.
 pub fn undo_command(request: &UndoRequest, revision: i64, key: &[u8], exact: bool) -> Suggestion {
+    keys_command(request, revision, vec![key.to_vec().into()], exact)
+}
+
+/// Like [`undo_command`], for several keys.
+pub(super) fn keys_command(request: &UndoRequest, revision: i64, keys: Vec<Bytes>, exact: bool) -> Suggestion {
     let (source, etcd_prefix) = match request {
         UndoRequest::Restore(restore) => (source_at(restore, revision), restore.etcd_prefix.clone()),
         UndoRequest::Revert(_) => (Source::Deletion, String::new()),
     };
-    let target = Target::Keys(vec![key.to_vec().into()]);
-    let restore = Restore { exact, etcd_prefix, ..Restore::new(target, source) };
+    let restore = Restore { exact, etcd_prefix, ..Restore::new(Target::Keys(keys), source) };
     repeat_command(&UndoRequest::Restore(restore), revision)
 }
 

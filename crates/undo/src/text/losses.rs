@@ -7,13 +7,16 @@ use dolmen_cli::escape;
 use dolmen_cli::humanize::count;
 use dolmen_cli::shell::Suggestion;
 
-use super::command::{deletions_command, repeat_command, source_at};
+use super::command::{deletions_command, keys_command, repeat_command, source_at};
 use super::rows::GRANTS_ACCESS;
 use crate::find::losses::{Cause, Losses};
+use crate::plan::Plan;
 use crate::request::{Restore, Target, UndoRequest};
 
 /// Maximum number of keys to name for one cause, apart from those that grant access. JSON has all.
 const MAX_LISTED: usize = 100;
+/// Maximum number of keys to name that were created again.
+const MAX_CREATED_AGAIN: usize = 10;
 
 /// A line for each key, and a hint for each cause. `revision`: the one that the request restores.
 pub fn lines(restore: &Restore, revision: i64, losses: &Losses) -> Vec<String> {
@@ -25,7 +28,11 @@ pub fn lines(restore: &Restore, revision: i64, losses: &Losses) -> Vec<String> {
     }
     let layout = restore.scope().layout;
     let mut lines = Vec::new();
-    for (cause, (keys, ids)) in by_cause {
+    for (cause, (keys, mut ids)) in by_cause {
+        // A command for some deletions would leave out a key whose deletion is not known.
+        if keys.iter().any(|key| losses[key].deletion.is_none()) {
+            ids.clear();
+        }
         let mut more = 0_usize;
         for (at, key) in keys.iter().enumerate() {
             let line = format!("{}: {}", describe(cause), escape::name(key));
@@ -47,6 +54,26 @@ pub fn lines(restore: &Restore, revision: i64, losses: &Losses) -> Vec<String> {
             _ => format!("hint: to restore them, run {commands}. If one was deleted on purpose, say so with --exclude"),
         });
     }
+    lines
+}
+
+/// Names the plain keys that keep a new value, and the command for their old values.
+pub fn created_again(request: &UndoRequest, plan: &Plan) -> Vec<String> {
+    let all = Vec::from_iter(plan.created_again.iter().filter(|(key, _)| !plan.not_reverted.contains(*key)));
+    let named = &all[..all.len().min(MAX_CREATED_AGAIN)];
+    let mut by_revision = BTreeMap::<i64, Vec<Bytes>>::new();
+    let mut lines = Vec::new();
+    for (key, revision) in named {
+        by_revision.entry(**revision).or_default().push((*key).clone());
+        lines.push(format!("created again with another value, and kept: {}", escape::name(key)));
+    }
+    let more = all.len() - named.len();
+    lines.extend((more > 0).then(|| format!("and {} (the plan's -w json lists all)", count(more, "more key"))));
+    let commands =
+        by_revision.into_iter().map(|(revision, keys)| format!("`{}`", keys_command(request, revision, keys, true)));
+    let commands = commands.collect::<Vec<_>>().join(" and ");
+    let values = if named.len() == 1 { "its old value" } else { "the old values of the named keys" };
+    lines.extend((!named.is_empty()).then(|| format!("hint: to restore {values}, run {commands}")));
     lines
 }
 

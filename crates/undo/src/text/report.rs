@@ -10,7 +10,7 @@ use dolmen_cli::{escape, words};
 
 use super::command::{continue_command, repeat_command, undo_command};
 use super::losses;
-use super::plan::{explain, manifest_command};
+use super::warnings::{explain, manifest_command};
 use crate::apply::driver::Finished;
 use crate::apply::journal::Applied;
 use crate::apply::verify::Reversed;
@@ -41,6 +41,7 @@ impl Report {
         let mut notes = Notes::new(plan);
         let not_back = self.0.not_back();
         self.remark(&not_back, &mut notes);
+        notes.lines.extend(losses::created_again(&self.0.request, &self.0.plan));
         self.explain_writes(&not_back, &mut notes);
         self.explain_reversed(&not_back, &mut notes);
         explain_not_reverted(&self.0.request, &self.0.plan, &mut notes);
@@ -121,6 +122,9 @@ impl Report {
     /// Adds notes on keys that need the user's attention, but do not make the run incomplete.
     fn remark(&self, not_back: &BTreeSet<&Bytes>, notes: &mut Notes) {
         let Finished { request, plan, applied: Applied { replaced, changed, .. }, reversed, .. } = &self.0;
+        if plan.has_unrecognized_objects() && notes.plan == PlanText::NotShown {
+            notes.add(format!("warning: {}", explain(request, plan, &Warning::Unchecked)));
+        }
         notes.list("restored in place of a new one that its controller had just created", replaced);
         if !replaced.is_empty() {
             notes.add("hint: restart pods that may have started with the objects that undo has now replaced");
@@ -148,7 +152,7 @@ impl Report {
         notes.list("replaced or cleaned up by Kubernetes itself", routine);
         for (warning, keys) in plan.expected_deletions() {
             let left = keys.iter().filter(|key| !not_back.contains(key) && !reversed.routine.contains(*key));
-            notes.list_with_warning("may be deleted again", left.collect(), &explain(request, plan, warning).1);
+            notes.list_with_warning("may be deleted again", left.collect(), &explain(request, plan, warning));
         }
     }
 
@@ -192,7 +196,7 @@ impl Report {
         let mut unexpected: Vec<&Bytes> = deleted.iter().filter(|key| not_back.contains(key)).collect();
         for (warning, keys) in plan.expected_deletions() {
             let gone = unexpected.extract_if(.., |key| keys.contains(*key)).collect();
-            notes.list_with_warning("deleted again", gone, &explain(request, plan, warning).1);
+            notes.list_with_warning("deleted again", gone, &explain(request, plan, warning));
         }
         notes.list("deleted again", unexpected.iter().copied());
         if !unexpected.is_empty() {
@@ -212,6 +216,7 @@ impl Report {
 /// The lines for stderr about a plan that has no steps.
 pub fn notes_without_steps(request: &UndoRequest, plan: &Plan, text: PlanText) -> Vec<String> {
     let mut notes = Notes::new(text);
+    notes.lines.extend(losses::created_again(request, plan));
     explain_not_reverted(request, plan, &mut notes);
     explain_unusable(request, plan, &[], &mut notes);
     explain_losses(request, plan, &mut notes);
@@ -276,7 +281,7 @@ fn explain_not_reverted(request: &UndoRequest, plan: &Plan, notes: &mut Notes) {
         notes.list_with_warning(
             if request.scope().exact { "not reverted" } else { "not restored" },
             kept,
-            &explain(request, plan, warning).1,
+            &explain(request, plan, warning),
         );
     }
     notes.list_with_hint(
@@ -294,7 +299,7 @@ fn explain_unusable(request: &UndoRequest, plan: &Plan, deleted: &[Bytes], notes
         by_cause.entry(warning).or_default().push(key);
     }
     for (warning, keys) in by_cause {
-        notes.list_with_warning("restored, but not usable", keys, &explain(request, plan, warning).1);
+        notes.list_with_warning("restored, but not usable", keys, &explain(request, plan, warning));
     }
 }
 

@@ -10,7 +10,6 @@ use dolmen_cli::humanize::count;
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::moment::shown;
 
-use super::deletions::ROWS;
 use crate::find::edits::Edit;
 use crate::plan::{Action, Plan, Step};
 use crate::proposal::Proposal;
@@ -18,8 +17,8 @@ use crate::rows::{self, Reason, Row};
 
 /// Maximum number of names in a row, unless its objects grant access. JSON has all.
 const NAMES: usize = 100;
-/// Maximum number of other namespaces to name.
-const NAMESPACES: usize = 8;
+/// Maximum number of rows or keys to name in a line that sums them up.
+const EXAMPLES: usize = 3;
 /// Maximum number of lines of a difference in the text.
 const DIFF_LINES: usize = 12;
 /// Lists of names are wrapped, and lines of differences are cut, at this column.
@@ -77,7 +76,8 @@ fn push_row<T>(lines: &mut Vec<String>, mark: char, row: &Row<T>, why: Option<St
     lines.push(line);
 }
 
-/// All rows that a plan writes, and the nearest of those that it leaves out. `namespaces`: those that the user named.
+/// All rows that a plan writes, and those that it leaves out. Other deletions take one line. `namespaces`: those that
+/// the user named.
 pub fn text(plan: &Plan, namespaces: &[Bytes]) -> Vec<String> {
     let mut lines = Vec::new();
     for row in plan.rows() {
@@ -91,37 +91,38 @@ pub fn text(plan: &Plan, namespaces: &[Bytes]) -> Vec<String> {
     // The lost keys come at the end.
     let mut left_out = plan.left_out.clone();
     left_out.retain(|key, _| !plan.lost.contains_key(key));
-    let left_out = rows::left_out(&plan.layout, &left_out);
-    if !left_out.is_empty() {
+    let (unrelated, related): (Vec<_>, Vec<_>) = rows::left_out(&plan.layout, &left_out)
+        .into_iter()
+        .partition(|row| matches!(row.kind, Reason::Nearby { .. } | Reason::Routine));
+    if !related.is_empty() {
         lines.push("Left out (--include adds a row or key, --exclude drops one):".to_owned());
     }
-    let (mut nearby, mut more) = (0, 0);
+    for row in &related {
+        push_row(&mut lines, ' ', row, Some(explain(&row.kind).1));
+    }
+    lines.extend(other_deletions(plan, namespaces, unrelated));
+    lines
+}
+
+/// The line for the rows of other deletions and of routine removals. It names those in the plan's namespaces first.
+fn other_deletions(plan: &Plan, namespaces: &[Bytes], mut rows: Vec<Row<Reason>>) -> Option<String> {
     let written = plan.steps.iter().filter_map(|(key, ..)| plan.layout.name(key)?.namespace);
     let own: BTreeSet<&[u8]> = written.chain(namespaces.iter().map(|name| &name[..])).collect();
-    let (mut elsewhere, mut keys_elsewhere) = (BTreeSet::new(), 0);
-    for row in &left_out {
-        let is_nearby = matches!(row.kind, Reason::Nearby { .. });
+    rows.sort_by_key(|row| {
         let namespace = plan.layout.name(&row.keys[0]).and_then(|name| name.namespace);
-        if let Some(other) = namespace.filter(|it| is_nearby && !own.contains(it)) {
-            elsewhere.insert(other);
-            keys_elsewhere += row.keys.len();
-            continue;
-        }
-        nearby += usize::from(is_nearby);
-        if is_nearby && nearby > ROWS {
-            more += 1;
-        } else {
-            push_row(&mut lines, ' ', row, Some(explain(&row.kind).1));
-        }
-    }
-    lines.extend((more > 0).then(|| format!("  and {} of other deletions (-w json lists all)", count(more, "row"))));
-    if !elsewhere.is_empty() {
-        let mut names: Vec<String> = elsewhere.iter().take(NAMESPACES).map(escape::name).collect();
-        names.extend((elsewhere.len() > NAMESPACES).then(|| format!("and {} more", elsewhere.len() - NAMESPACES)));
-        let (keys, names) = (count(keys_elsewhere, "key"), names.join(" "));
-        lines.push(format!("  {keys} of deletions in other namespaces (-w json lists their rows): {names}"));
-    }
-    lines
+        (row.kind == Reason::Routine, namespace.is_some_and(|it| !own.contains(it)))
+    });
+    let keys = count(rows.iter().map(|row| row.keys.len()).sum::<usize>(), "key");
+    let names = some_of(rows.iter().map(|row| &row.name), "row");
+    (!rows.is_empty())
+        .then(|| format!("Other deletions at about that time stay as they are ({keys}; --include adds a row): {names}"))
+}
+
+/// The first few names, and how many more of this `kind` there are.
+pub(super) fn some_of<'a>(names: impl ExactSizeIterator<Item = &'a Bytes>, kind: &str) -> String {
+    let more = names.len().saturating_sub(EXAMPLES);
+    let rest = (more > 0).then(|| format!("and {} (-w json lists all)", count(more, &format!("more {kind}"))));
+    names.take(EXAMPLES).map(escape::name).chain(rest).collect::<Vec<_>>().join(" ")
 }
 
 /// The lines of the difference between a key's value before an edit and now; `None` if it looks like a secret.

@@ -112,7 +112,7 @@ fn needs_of_a_workload(etcd: &Etcd) -> Result {
     etcd.undo(UNDO, &expected, 3).map(drop)
 }
 
-/// What an owner from a snapshot has lost is named, also through others, unless a controller creates it again.
+/// What an owner has lost is named, also through others, unless a controller creates it again.
 fn dependents(etcd: &Etcd) -> Result {
     const OWNER: &str = "deployments/shop/operator";
     let keys @ [service, config, secret, replicas, kept] = [
@@ -137,6 +137,8 @@ fn dependents(etcd: &Etcd) -> Result {
     let unnamed = [replicas, kept, "secrets/shop/other"].map(|key| format!("!{key}"));
     let expected: Vec<&str> = named.iter().chain(&unnamed).chain([&command]).map(String::as_str).collect();
     let by_key = format!("/registry/{OWNER} --from owner.db");
+    let from_revisions: Vec<&str> = named.iter().chain([&command]).map(String::as_str).collect();
+    etcd.expect(&format!("undo /registry/{OWNER}"), 0, &from_revisions)?;
     etcd.expect("undo --prefix /registry/deployments/ --from owner.db", 0, &expected)?;
     etcd.expect(&format!("undo {by_key} --exclude {service} --exclude {secret}"), 0, &["!still missing"])?;
     etcd.undo(&by_key, &expected, 3)?;
@@ -183,13 +185,15 @@ fn stuck_namespace(etcd: &Etcd) -> Result {
     etcd.expect("undo --namespace shop --wait 20s", 1, &["is stuck", "!waiting"]).map(drop)
 }
 
-/// A deletion of which the search has seen only the end is refused. The search in a snapshot has all of it.
+/// A deletion of which the watch has seen only the end is listed as partial, and planned in full.
 fn cut_off(etcd: &Etcd) -> Result {
     etcd.all(&["put /cut/a 1", "put /cut/b 1", "del /cut/a", "del /cut/b"])?;
     // The last 10,000 revisions then begin with the second removal.
     etcd.churn("/busy", 0, 9_980)?;
     etcd.all(&["put /busy 1"; 19])?;
-    etcd.expect("undo --deletion 5", 1, &["begun before the searched revisions", "snapshot save"])?;
+    etcd.expect("undo", 0, &["1+       1+  /cut/b"])?;
+    etcd.expect("undo -w json", 0, &[r#""partial":true"#])?;
+    etcd.expect("undo --deletion 5", 0, &["2 deleted since"])?;
     etcd.all(&["snapshot save cut.db"])?;
     etcd.undo("--from cut.db --deletion 5", &["2 deleted since"], 0).map(drop)
 }

@@ -150,6 +150,7 @@ export function undo(root, params, signal) {
       "primary",
     );
     const counts = plan.counts.flatMap(({ count: keys, what }) => [h("strong", {}, number(keys)), h("span", {}, what)]);
+    const generated = plan.deletion?.generated ?? 0;
     const cards = selectionCards(plan, kind === "revert" ? null : request, period !== null, changed);
     return [
       cards.edits,
@@ -178,19 +179,26 @@ export function undo(root, params, signal) {
             ),
           ),
         counts.length > 0 && h("div", { class: "counts" }, counts),
+        generated > 0 &&
+          note(
+            `This includes ${count(generated, "object")} that a controller generated, such as a ReplicaSet. ` +
+              "The list of deletions does not count those.",
+          ),
         plan.warnings.map(warningView),
-        plan.total > 0
-          ? [
-              command(plan.command),
-              outcome,
-              row(
-                submit,
-                !canWrite() && note("This console is read-only. Run the command, or start the console with --write."),
-              ),
-            ]
-          : empty("Nothing to write"),
+        plan.total === 0 && empty("Nothing to write"),
       ),
       cards.rows,
+      plan.total > 0 &&
+        card(
+          "Apply the plan",
+          null,
+          command(plan.command),
+          outcome,
+          row(
+            submit,
+            !canWrite() && note("This console is read-only. Run the command, or start the console with --write."),
+          ),
+        ),
     ];
   });
   fill(root, title, element);

@@ -15,6 +15,7 @@ use dolmen_proto::mvccpb::KeyValue;
 use dolmen_undo::deletion::Subject;
 use dolmen_undo::find::finder::MARGIN;
 use dolmen_undo::find::points::{self, Point};
+use dolmen_undo::request::{Target, detect_layout};
 use jiff::ZonedDateTime;
 use prost::Message;
 
@@ -113,6 +114,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         };
         let ((client, coverage), limit) =
             (past::history_source(&link).await?, if is_json { i64::MAX } else { MAX_COUNTED_REVISIONS });
+        let layout = detect_layout(&client, Target::ANY_KEY, call.text("etcd-prefix")).await.unwrap_or(layout);
         let (mut points, cut) =
             points::between(&client, &layout, from, to, limit).await.map_err(undo_errors::failure)?;
         let cut =

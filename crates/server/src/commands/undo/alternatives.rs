@@ -13,7 +13,7 @@ use dolmen_undo::{Alternatives, UndoError};
 /// Maximum number of names to suggest.
 const MAX_LISTED: usize = 5;
 
-/// As [`super::errors::failure`], with hints that depend on the request. `wait`: the value of `--wait`.
+/// As [`super::errors::failure_of`], with hints that depend on the request. `wait`: the value of `--wait`.
 pub fn failure(request: &UndoRequest, wait: Duration, error: UndoError) -> Failure {
     let failure = Failure::error(&error);
     match (&error, request) {
@@ -40,7 +40,7 @@ pub fn failure(request: &UndoRequest, wait: Duration, error: UndoError) -> Failu
                 .hint("repeat the command, with a longer --wait if the deletion is large")
                 .hint("--wait 0s plans at once, but Kubernetes may then delete objects again")
         }
-        _ => super::errors::failure(error),
+        _ => super::errors::failure_of(request, error),
     }
 }
 
@@ -79,7 +79,8 @@ fn nothing_found(mut failure: Failure, restore @ Restore { target, .. }: &Restor
 pub fn versions(found: &Alternatives) -> Option<String> {
     let (key, _) = found.edited.as_ref().filter(|_| found.versions.len() > 1)?;
     let revisions: Vec<String> = found.versions.iter().map(|revision| format!("rev:{revision}")).collect();
-    let history = Suggestion::here("dolmen history --values").arg(&words::from_bytes(key.to_vec()));
+    let history =
+        Suggestion::here("dolmen history --values").arg_beside(&words::from_bytes(key.to_vec()), &["status", "purge"]);
     Some(format!("its earlier versions for --at, newest first: {}; `{history}` shows them", revisions.join(", ")))
 }
 

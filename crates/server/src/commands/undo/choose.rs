@@ -8,9 +8,10 @@ use dolmen_cli::{Call, Failure, note};
 use dolmen_client::Client;
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::{past, process};
-use dolmen_kubernetes::Layout;
+use dolmen_undo::UndoError;
 use dolmen_undo::find::finder;
-use dolmen_undo::request::{Target, UndoRequest};
+use dolmen_undo::request::{Restore, Target, UndoRequest};
+use dolmen_undo::scope::Scope;
 use dolmen_undo::text;
 use jiff::Timestamp;
 
@@ -20,7 +21,8 @@ use crate::commands::authors::filter_by_author;
 use crate::connect::Link;
 
 /// Reads all deletions. If that takes long, shows the recent ones and the time so far on stderr.
-async fn list_with_progress(client: &Client, layout: &Layout, is_shown: bool) -> Result<finder::Listing, Failure> {
+async fn list_with_progress(client: &Client, scope: &Scope, is_shown: bool) -> Result<finder::Listing, UndoError> {
+    let layout = &scope.layout;
     let progress = async {
         let begun = tokio::time::Instant::now();
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -41,7 +43,7 @@ async fn list_with_progress(client: &Client, layout: &Layout, is_shown: bool) ->
         }
     };
     tokio::select! {
-        listing = finder::list(client, layout, 0, i64::MAX) => listing.map_err(errors::failure),
+        listing = finder::list_ranges(client, layout, &scope.ranges) => listing,
         never = progress, if is_shown => never,
     }
 }
@@ -50,20 +52,19 @@ async fn list_with_progress(client: &Client, layout: &Layout, is_shown: bool) ->
 pub async fn run(call: &Call) -> Result<(), Failure> {
     let link = connect(call).await?;
     let prefix = call.text("etcd-prefix");
+    let mut all = restore(call, Target::Deletions, false)?;
+    all.detect_prefix(&link.client).await.map_err(errors::failure)?;
     let Some(client) = past::history_if_any(&link).await? else {
         if call.changed("author") {
             return Err(Failure::error("etcd records no authors").hint("leave out --author"));
         }
         let is_asking = may_prompt(call) && link.printer.format() == Format::Simple;
-        let listed = revisions::list(&link, &restore(call, Target::ANY_KEY, false)?, is_asking).await?;
-        return if is_asking { undo_chosen(call, &link, &listed).await } else { Ok(()) };
+        let listed = revisions::list(&link, &all, is_asking).await?;
+        return if is_asking { undo_chosen(call, &link, all, &listed).await } else { Ok(()) };
     };
-    let mut listing = list_with_progress(
-        &client,
-        &Layout::of(prefix),
-        link.printer.format() == Format::Simple && !call.changed("author"),
-    )
-    .await?;
+    let shows_progress = link.printer.format() == Format::Simple && !call.changed("author");
+    let listing = list_with_progress(&client, &all.scope(), shows_progress).await;
+    let mut listing = listing.map_err(|error| errors::failure_of(&UndoRequest::Restore(all.clone()), error))?;
     let (is_json, wanted) = (link.printer.format() == Format::Json, call.text("author"));
     let shown: Vec<i64> = listing.deletions.iter().take(text::deletions::ROWS).map(|it| it.id).collect();
     let needed = |id: i64| (is_json || !wanted.is_empty() || shown.contains(&id)).then_some(id);
@@ -83,16 +84,16 @@ pub async fn run(call: &Call) -> Result<(), Failure> {
         let command = Suggestion::here("dolmen undo --deletion ID").flag("etcd-prefix", prefix);
         return write_stdout(format!("`{command}` shows the plan that restores one.\n").as_bytes());
     }
-    undo_chosen(call, &link, &listing.deletions.iter().map(|it| it.id).collect::<Vec<_>>()).await
+    undo_chosen(call, &link, all, &listing.deletions.iter().map(|it| it.id).collect::<Vec<_>>()).await
 }
 
 /// Asks which of the listed deletions to undo, and does so.
-async fn undo_chosen(call: &Call, link: &Link, listed: &[i64]) -> Result<(), Failure> {
+async fn undo_chosen(call: &Call, link: &Link, all: Restore, listed: &[i64]) -> Result<(), Failure> {
     let ids = ask_for_ids(listed, process::ask)?;
     if ids.is_empty() {
         return Ok(());
     }
-    let restore = restore(call, Target::Deletions, call.boolean("exact"))?.with_deletions(ids);
+    let restore = Restore { exact: call.boolean("exact"), ..all }.with_deletions(ids);
     plan_from_cluster_or(call, link, UndoRequest::Restore(restore), None).await
 }
 

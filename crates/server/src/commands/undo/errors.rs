@@ -2,11 +2,12 @@
 
 use dolmen_admin::hints;
 use dolmen_admin::history::HistoryError;
-use dolmen_cli::Failure;
 use dolmen_cli::shell::Suggestion;
+use dolmen_cli::{Failure, escape, words};
 use dolmen_client::{Code, Error};
 use dolmen_ctl::past;
 use dolmen_undo::UndoError;
+use dolmen_undo::request::{Target, UndoRequest};
 use dolmen_undo::text::report::{instead_of_revert, revert_by_key};
 
 use super::revisions;
@@ -87,9 +88,45 @@ pub fn failure(error: UndoError) -> Failure {
         | UndoError::SeveralClusters(_)
         | UndoError::UnknownVersion { .. }
         | UndoError::NothingWritten(_)
+        | UndoError::RunOfOthers(_)
         | UndoError::SavedKeysMissing => Failure::error(&error),
         UndoError::TakenOver(_) => Failure::interrupted(&error).hint(list_hint()),
     }
+}
+
+/// As [`failure`], and names the permission that a denied request needs.
+pub fn failure_of(request: &UndoRequest, error: UndoError) -> Failure {
+    let access = match &error {
+        UndoError::History(it) | UndoError::Read(it) if it.code() == Code::PermissionDenied => "read",
+        UndoError::Write(it) if it.code() == Code::PermissionDenied => "write",
+        _ => return failure(error),
+    };
+    let grant = |flags: &str, key: &[u8]| {
+        let command = Suggestion::here(&format!("etcdctl role grant-permission ROLE {flags}"));
+        format!("root can grant it with `{}`", command.arg(&words::from_bytes(key.to_vec())).instead("user", "root"))
+    };
+    let below = |prefix: &[u8]| {
+        format!("all keys with the prefix {}; {}", escape::name(prefix), grant("--prefix readwrite", prefix))
+    };
+    let keys = match request {
+        UndoRequest::Revert(id) => format!("all keys in the scope of run {id}"),
+        UndoRequest::Restore(restore) => match &restore.target {
+            Target::Keys(keys) if keys.len() == 1 => {
+                format!("{}; {}", escape::name(&keys[0]), grant("readwrite", &keys[0]))
+            }
+            Target::Keys(_) => format!("each of these keys; {}", grant("readwrite", b"KEY")),
+            Target::Prefix(prefix) if !prefix.is_empty() => below(prefix),
+            Target::Namespaces(_) | Target::Crd(_) => {
+                format!(
+                    "{}. If your API server has another prefix, give --etcd-prefix",
+                    below(&restore.layout().ranges()[0].0)
+                )
+            }
+            Target::Deletions | Target::Release(_) if access == "write" => "all keys of the plan".to_owned(),
+            _ => "all keys. For your own keys, run undo with --prefix or --namespace".to_owned(),
+        },
+    };
+    failure(error).hint(format!("this needs permission to {access} {keys}"))
 }
 
 /// The hint that says how to list the undo runs.

@@ -99,7 +99,7 @@ pub async fn open(link: &Link, request: &mut UndoRequest) -> Result<Option<Opene
     if only_history_reverts(restore) {
         return Err(errors::failure(UndoError::OnlyCreates));
     }
-    let search = Search::run(&link.client, &restore.scope()).await.map_err(errors::failure)?;
+    let search = Search::for_request(&link.client, restore).await.map_err(|error| failure_of(restore, error))?;
     if matches!(restore.source, Source::History(Point::Time(_))) {
         let listed = search.deletions(restore).await.map_err(errors::failure)?.deletions;
         return Err(if listed.is_empty() {
@@ -131,8 +131,12 @@ pub async fn open(link: &Link, request: &mut UndoRequest) -> Result<Option<Opene
         Err(error @ UndoError::CutOff(_)) => {
             Err(unsearched(&search).into_iter().fold(Failure::error(error), Failure::hint))
         }
-        Err(error) => Err(errors::failure(error)),
+        Err(error) => Err(failure_of(&asked, error)),
     }
+}
+
+fn failure_of(restore: &Restore, error: UndoError) -> Failure {
+    errors::failure_of(&UndoRequest::Restore(restore.clone()), error)
 }
 
 /// On etcd, warns of the volumes that a namespace's deletion is about to erase. Runs first, because they may be erased
@@ -185,8 +189,13 @@ fn undecided(why: &str, restore: &Restore, search: &Search, choices: &[Deletion]
     hints.chain([save_now()]).fold(failure, Failure::hint)
 }
 
+/// Whether a request is for the list of all deletions.
+fn is_unscoped(restore: &Restore) -> bool {
+    restore.target == Target::ANY_KEY || restore.target == Target::Deletions
+}
+
 fn how_to_choose(restore: &Restore, choices: &[Deletion]) -> Vec<String> {
-    let is_unscoped = restore.target == Target::ANY_KEY;
+    let is_unscoped = is_unscoped(restore);
     let source = if restore.source.is_saved() { restore.source.clone() } else { Source::Deletion };
     let open = Restore {
         etcd_prefix: restore.etcd_prefix.clone(),
@@ -243,7 +252,7 @@ async fn nothing_found(restore: &Restore, search: &Search) -> Failure {
     if hints.is_empty() && matches!(restore.target, Target::Keys(_)) {
         hints.push("check the key, or add --prefix for all keys that begin with it".to_owned());
     }
-    if restore.target != Target::ANY_KEY {
+    if !is_unscoped(restore) {
         hints.push(format!("`{}` lists the deletions of all keys", Suggestion::here("dolmen undo")));
     }
     let failure = Failure::error(format!("etcd has no deletion of these keys{}", compacted(search)));
@@ -284,7 +293,7 @@ pub fn save_now() -> String {
 /// Prints the deletions of all keys on etcd, and returns their ids. `is_asking`: a prompt for ids follows.
 pub async fn list(link: &Link, restore: &Restore, is_asking: bool) -> Result<Vec<i64>, Failure> {
     let scope = restore.scope();
-    let search = Search::run(&link.client, &scope).await.map_err(errors::failure)?;
+    let search = Search::run(&link.client, &scope).await.map_err(|error| failure_of(restore, error))?;
     let listing = search.deletions(restore).await.map_err(errors::failure)?;
     if listing.deletions.is_empty() {
         routine(&listing).into_iter().for_each(note);

@@ -13,7 +13,7 @@ use dolmen_undo::text::command::{command_of, continue_command};
 use super::mode::Mode;
 use super::{
     COMMAND, alternatives, check_format, check_hash, connect, drive, errors, lacks_source, may_prompt, outcome,
-    revisions, show, snapshot, until_signal,
+    revisions, show, snapshot, until_signal, writer,
 };
 use crate::commands::rewind;
 use crate::connect::{Limit, duration};
@@ -55,6 +55,12 @@ pub fn resume(call: &Call, id: i64) -> Result<(), Failure> {
     if let UndoRequest::Restore(Restore { source: Source::Snapshot { identities, .. }, .. }) = &mut request {
         *identities = call.texts("identity");
     }
+    if let UndoRequest::Restore(restore) = &mut request {
+        connect::block_on(async {
+            let link = options.clone().link(Limit::IfGiven).await?;
+            restore.detect_again(&link.client).await.map_err(errors::failure)
+        })?;
+    }
     let mut saved = snapshot::open(&mut request)?;
     let mut dropped = 0;
     connect::block_on(async {
@@ -87,7 +93,7 @@ pub fn resume(call: &Call, id: i64) -> Result<(), Failure> {
                         .hint(format!("`{command}` finishes it with this plan")));
                 }
             }
-            until_signal(driver.resume(&link.client, remainder)).await?.map(Some).map_err(failure)
+            until_signal(driver.resume(&writer(&link).await, remainder)).await?.map(Some).map_err(failure)
         })
         .await
     })?;

@@ -178,6 +178,7 @@ impl From<Restore> for request::Restore {
             with_volatile,
             force,
             etcd_prefix,
+            detected: None,
             deletions: Vec::new(),
             include: selection.include.into_iter().map(|it| it.0).collect(),
             exclude: selection.exclude.into_iter().map(|it| it.0).collect(),
