@@ -6,6 +6,7 @@ use dolmen_client::history::RecentRequest;
 use dolmen_client::{Client, Error, pb};
 use dolmen_types::conditions::Kind;
 use dolmen_types::quorum;
+use tokio::time::{Instant, sleep_until};
 
 use super::conditions::in_status;
 use super::leader::{Ready, Unready, best_successor, other_voters, reasons};
@@ -13,6 +14,9 @@ use super::view::{Absence, Finder, Member, Server, SeveralClusters, View, all, c
 
 /// Number of entries that a member may lag behind and still confirm writes without delay.
 const MAX_LAG: u64 = 1000;
+/// How long a member may still report a link that silently drops packets. It ends a stream after five seconds of silence.
+/// If only its acknowledgements are lost, one more heartbeat arrives first, within a third of that time.
+const MAX_LINK_AGE: Duration = Duration::from_secs(7);
 
 /// A member that is safe to stop.
 #[derive(Debug)]
@@ -59,11 +63,15 @@ pub enum UnsafeToStop {
 
 /// Drains the member called `name`, or else the one with `id`. `limit`: for each call.
 ///
+/// If the proof needs a link between two followers, this takes seven seconds: only a report that late shows that the link
+/// has worked since the drain began.
+///
 /// # Errors
 /// Nothing was changed, unless the request for the transfer itself failed.
 pub async fn drain(client: &Client, name: &str, id: Option<u64>, limit: Duration) -> Result<Drained, DrainError> {
+    let links_are_fresh = Instant::now() + MAX_LINK_AGE;
     let mut view = Finder::new(client.clone(), limit).find().await.map_err(|absence| absence.error)?;
-    let leader = confirmed_leader(&view, limit).await?;
+    let mut leader = confirmed_leader(&view, limit).await?;
     let Some(member) = find(&view.members, name, id) else {
         let members = view.members.into_iter().map(|member| member.listed).collect();
         return Err(DrainError::NotFound { name: name.to_owned(), members });
@@ -75,7 +83,13 @@ pub async fn drain(client: &Client, name: &str, id: Option<u64>, limit: Duration
     let own_server = member.verified().cloned();
     let shown_name = member.name();
     refresh_voters(&mut view, listed.id, limit).await;
-    let remaining = remaining_quorum(&listed, other_voters(&view, listed.id, limit).await)?;
+    let mut remaining = remaining_quorum(&listed, other_voters(&view, listed.id, limit).await)?;
+    if rests_on_reports(&remaining, leader) {
+        sleep_until(links_are_fresh).await;
+        refresh_voters(&mut view, listed.id, limit).await;
+        leader = confirmed_leader(&view, limit).await?;
+        remaining = remaining_quorum(&listed, other_voters(&view, listed.id, limit).await)?;
+    }
     let has_unchecked_links = remaining.iter().filter(|server| !server.is_dolmen).count() > 1;
     let Some(successor) = best_successor(remaining).filter(|_| listed.id == leader) else {
         return Ok(Drained { member: listed, transfer: None, has_unchecked_links });
@@ -188,6 +202,12 @@ fn largest_connected<'v>(voters: &[Ready<'v>]) -> Vec<Ready<'v>> {
     (0..voters.len()).map(grown_from).max_by_key(Vec::len).unwrap_or_default()
 }
 
+/// Whether a link within `quorum` is known only from a report. A follower's linearizable read proves its link to the leader.
+fn rests_on_reports(quorum: &[Ready<'_>], leader: u64) -> bool {
+    let followers = || quorum.iter().filter(|server| server.id() != leader);
+    followers().count() > 1 && followers().any(|server| server.is_dolmen)
+}
+
 /// etcd reports no links, so its linearizable read has to suffice.
 fn reaches(from: &Server, to: &Server) -> bool {
     !from.is_dolmen || from.links.iter().any(|link| link.id == to.id() && link.sending && link.receiving)
@@ -247,6 +267,13 @@ mod tests {
         assert!(judged(&[Ok(server(2, 7)), unknown()]).unwrap_err().starts_with("cannot tell"));
         assert!(judged(&[Err(Unready::Down(absence())), unknown()]).unwrap_err().contains("not safe"));
         assert_eq!(judged(&[Ok(server(2, 7)), Ok(server(3, 7)), Ok(server(4, 7)), unknown()]), Ok(3));
+    }
+
+    #[test]
+    fn only_a_link_between_followers_needs_a_fresh_report() {
+        let (own, etcd) = ([2, 3].map(|id| dolmen(id, &[]).unwrap()), [4, 5].map(|id| server(id, 7)));
+        assert!(rests_on_reports(&[&own[0], &own[1]], 1) && rests_on_reports(&[&own[0], &etcd[0], &etcd[1]], 5));
+        assert!(!rests_on_reports(&[&own[0], &own[1]], 2) && !rests_on_reports(&[&own[0], &etcd[0], &etcd[1]], 2));
     }
 
     #[test]

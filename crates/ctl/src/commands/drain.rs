@@ -17,7 +17,7 @@ pub static COMMAND: Command = Command {
     long: "Checks that a member is safe to stop, and moves leadership away from it. A majority of the voting members must\n\
            remain that answer, are up to date and reach each other. Otherwise it changes nothing, prints the reason\n\
            and exits with 1.\n\n\
-           Links between members that run etcd are not checked. Dolmen notices a silent link after about 5 seconds.\n",
+           Proving a link between two followers takes 7 seconds. Links between members that run etcd are not checked.\n",
     // Listed separately in the help, so that the main list of commands matches etcdctl's.
     hidden: true,
     run: Some(run),
