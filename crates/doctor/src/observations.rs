@@ -609,7 +609,8 @@ impl Cluster {
     /// Whether the URL at which a member answered leads to no other server. A named endpoint that the member does not
     /// advertise may be a load balancer.
     fn has_own_url(&self, member: &Member) -> bool {
-        if !self.is_verified(member.id) {
+        let is_shared = self.members.iter().any(|other| other.id != member.id && other.url == member.url);
+        if is_shared || !self.is_verified(member.id) {
             return false;
         }
         if self.listed.len() == 1 || self.local.as_ref().is_some_and(|local| local.setup.serves(&member.url)) {

@@ -26,6 +26,7 @@ use dolmen_types::hex_id;
 use tokio::task::JoinSet;
 
 pub use self::finder::Finder;
+pub use self::visit::{Expected, shows_ids};
 
 /// How often a request is sent to a balancer, in the hope of reaching one member.
 const MAX_ATTEMPTS: usize = 12;

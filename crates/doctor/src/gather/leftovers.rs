@@ -14,7 +14,7 @@ pub async fn users(session: &Session, cluster: &Cluster) -> Vec<String> {
     else {
         return Vec::new();
     };
-    let client = session.client(&member.url);
+    let client = session.member_client(member.id, &member.url);
     let users = session.within(CALL_TIMEOUT, client.user_list()).await.unwrap_or_default().users;
     let mut found = Vec::new();
     for name in users.iter().filter(|name| may_be_leftover(name, &users)) {

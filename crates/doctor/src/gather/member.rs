@@ -53,7 +53,7 @@ pub async fn examine(
     let public = Session { skipped: contact.starting().map(|_| Missing::NotServing), ..session };
     let Contact { url, probe, mut conditions, .. } = contact;
     let (session, root) = (public.as_user(&conditions), public.as_root(&conditions));
-    let client = session.client(&url);
+    let client = session.member_client(id, &url);
     let page = |path| {
         public.within(CALL_TIMEOUT, get_page(session.pages(&url), session.config.tls.as_ref(), path, MAX_PAGE_BYTES))
     };

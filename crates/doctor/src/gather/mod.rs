@@ -1,6 +1,6 @@
-//! Collects the observations, in three rounds: the named endpoints, the URLs that members advertise, and the details of
-//! each member that answered. Within a round everything runs at once. Hashes come last, because they can delay a
-//! member's other answers. Each wait has a limit, and ends with the whole examination at the latest.
+//! Collects the observations, in four rounds: the named endpoints, the URLs that members advertise, the view of the cluster
+//! through those that work, and the details of each member. Within a round everything runs at once. Hashes come last,
+//! because they can delay a member's other answers. Each wait has a limit, and ends with the whole examination at the latest.
 
 mod failed_calls;
 mod host;
@@ -9,15 +9,15 @@ mod member;
 mod old_secrets;
 mod peer_ports;
 mod permissions;
+mod servers;
 mod store;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dolmen_admin::cluster::conditions;
-use dolmen_admin::cluster::view::proof::{Outcome, Party, prove};
-use dolmen_admin::cluster::view::{all, own_page};
+use dolmen_admin::cluster::view::{Expected, Server, all, own_page, shows_ids};
 use dolmen_admin::metrics::{self, FetchError, Metrics};
 use dolmen_cli::redact::strip_user_info;
 use dolmen_cli::shell::Suggestion;
@@ -27,6 +27,7 @@ use dolmen_types::conditions::Report;
 use dolmen_types::url::Parts;
 use tokio::time::Instant;
 
+use self::servers::RespondingMember;
 use super::Options;
 use super::observations::{Cluster, Contact, Identity, Missing, Observed, is_local, is_tls};
 
@@ -65,8 +66,12 @@ struct Session {
     reporting: Client,
     /// By URL. Behind a balancer, only calls on one connection reach the same member.
     connections: Arc<Mutex<BTreeMap<String, Client>>>,
+    /// The connections of the view, by member id.
+    servers: Arc<BTreeMap<u64, Client>>,
     login: Login,
-    /// Whether advertised URLs get the password or token without being verified.
+    /// The URLs that get the password or token.
+    admitted: Arc<Mutex<BTreeSet<String>>>,
+    /// Whether an advertised URL that no CA file verifies gets them, once it has shown the cluster's ids.
     trusts_advertised: bool,
     /// The `--listen-client-http-urls` of the member on this machine.
     http_urls: String,
@@ -143,8 +148,29 @@ impl Session {
         self.http_urls.split(',').find(|http| is_local_member && host(http) == host(url)).unwrap_or(url)
     }
 
+    fn is_admitted(&self, url: &str) -> bool {
+        self.admitted.lock().unwrap_or_else(PoisonError::into_inner).contains(url)
+    }
+
+    /// Lets an advertised URL have the password or token, if it may and is not another cluster's.
+    async fn admit(&self, url: &str, expected: &Expected) {
+        let sends_nothing = !self.has_credentials() || self.login == Login::Refused;
+        let is_admitted = may_log_in(url, &self.config, self.trusts_advertised)
+            && (sends_nothing
+                || self.config.authenticates(url)
+                || shows_ids(expected, &self.anonymous.at(url), CALL_TIMEOUT).await);
+        if is_admitted {
+            self.admitted.lock().unwrap_or_else(PoisonError::into_inner).insert(url.to_owned());
+        }
+    }
+
+    /// The connection to the member `id`, which has answered at `url`.
+    fn member_client(&self, id: u64, url: &str) -> Client {
+        self.servers.get(&id).cloned().unwrap_or_else(|| self.client(url))
+    }
+
     fn client(&self, url: &str) -> Client {
-        let allowed = may_log_in(url, &self.config, self.trusts_advertised);
+        let allowed = self.is_admitted(url);
         let connect = || if allowed { self.authorized.at(url) } else { self.anonymous.at(url) };
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         connections.entry(url.to_owned()).or_insert_with(connect).clone()
@@ -161,7 +187,7 @@ impl Session {
     }
 
     async fn conditions(&self, url: &str) -> Observed<Report> {
-        let allowed = may_log_in(url, &self.config, self.trusts_advertised);
+        let allowed = self.is_admitted(url);
         let client = if allowed { &self.reporting } else { &self.anonymous }.at(self.pages(url));
         let report = self.within(CALL_TIMEOUT, conditions::fetch(&client, CALL_TIMEOUT)).await?;
         // The member has answered the user of the certificate, who is not the one that doctor was asked to be.
@@ -170,9 +196,19 @@ impl Session {
     }
 
     /// Tries to connect, and asks for the conditions, which a member reports before it accepts other connections.
-    async fn probe_endpoint(self, url: String) -> Contact {
+    /// `expected`: the ids of the cluster, if the URL is an advertised one.
+    async fn probe_endpoint(self, url: String, expected: Option<Expected>) -> Contact {
         let probe = probe_with_cause(&url, self.config.tls.as_ref(), CALL_TIMEOUT);
-        let ((probe, cause), conditions) = tokio::join!(probe, self.conditions(&url));
+        let conditions = async {
+            let begun = Instant::now();
+            if let Some(expected) = &expected {
+                let _stays_anonymous = tokio::time::timeout_at(self.end, self.admit(&url, expected)).await;
+            }
+            // A server that has not shown its ids in time is not waited for again.
+            let is_silent = !self.is_admitted(&url) && begun.elapsed() >= CALL_TIMEOUT;
+            if is_silent { Err(Missing::Timeout) } else { self.conditions(&url).await }
+        };
+        let ((probe, cause), conditions) = tokio::join!(probe, conditions);
         let closes_all = !probe.tls
             && cause == Some(Cause::Closed)
             && matches!(conditions, Err(Missing::Failed(_)))
@@ -181,13 +217,20 @@ impl Session {
         Contact { url, probe, cause, closes_all, conditions, identity: None }
     }
 
-    /// Asks the server who it is, if the probe reached one.
-    async fn identify(self, mut contact: Contact) -> Contact {
+    /// Asks the server who it is, if the probe reached one. `server`: one of the view's at this URL.
+    async fn identify(self, mut contact: Contact, server: Option<Server>) -> Contact {
         let reported = contact.conditions.as_ref().ok().and_then(conditions::member_list);
         if contact.probe.failure.is_none() {
-            let (client, user) = (self.client(&contact.url), self.as_user(&contact.conditions));
+            let client = server.as_ref().map_or_else(|| self.client(&contact.url), |server| server.client.clone());
+            let user = self.as_user(&contact.conditions);
+            let status = async {
+                match server {
+                    Some(server) => Ok(server.status),
+                    None => user.within(CALL_TIMEOUT, client.status()).await,
+                }
+            };
             let (status, list, mut metrics) = tokio::join!(
-                user.within(CALL_TIMEOUT, client.status()),
+                status,
                 user.repeated(|| client.member_list(false)),
                 self.within(CALL_TIMEOUT, metrics::fetch(self.pages(&contact.url), &self.config)),
             );
@@ -220,14 +263,11 @@ impl From<FetchError> for Missing {
     }
 }
 
-/// Whether the password or token may go to `url`. An advertised URL such as `localhost:2379` can be anything on this
+/// Whether the password or token may go to an advertised URL. One such as `localhost:2379` can be anything on this
 /// machine. So it gets them if it must present a certificate from the user's own CA, or on request, and never in plain
 /// text if the user chose TLS.
 fn may_log_in(url: &str, config: &Config, trusts_advertised: bool) -> bool {
-    let has_own_ca = config.tls.as_ref().is_some_and(|tls| tls.ca_file.is_some() && !tls.skip_verify);
-    config.endpoints.iter().any(|named| named == url)
-        || is_tls(url) && (has_own_ca || trusts_advertised)
-        || trusts_advertised && !chose_tls(config)
+    is_tls(url) && config.authenticates(url) || trusts_advertised && (is_tls(url) || !chose_tls(config))
 }
 
 fn chose_tls(config: &Config) -> bool {
@@ -282,7 +322,9 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         reporting: Client::connect_lazily(Config::clone(&config)).unwrap_or_else(|_| anonymous.clone()),
         anonymous,
         connections: Arc::default(),
+        servers: Arc::default(),
         login: Login::Unused,
+        admitted: Arc::new(Mutex::new(endpoints.into_iter().collect())),
         trusts_advertised: options.cluster,
         http_urls: options
             .local
@@ -295,7 +337,7 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         end: end - CALL_TIMEOUT,
         skipped: None,
     };
-    let probes = config.endpoints.iter().map(|url| early.clone().probe_endpoint(url.clone()));
+    let probes = config.endpoints.iter().map(|url| early.clone().probe_endpoint(url.clone(), None));
     let (probes, login) = tokio::join!(all(probes.collect()), Client::connect(Config::clone(&config)));
     if config.user.is_some() || login.is_err() {
         cluster.login = Some(login.clone().map(drop).map_err(Missing::from));
@@ -313,7 +355,7 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
         }
         Err(_) => early.login = Login::Unanswered,
     }
-    cluster.named = all(probes.into_iter().map(|contact| early.clone().identify(contact)).collect()).await;
+    cluster.named = all(probes.into_iter().map(|contact| early.clone().identify(contact, None)).collect()).await;
     if let Some(proxy) = cluster.named.iter().find(|contact| contact.is_proxy()) {
         let why =
             format!("{} is a gRPC proxy, which hides the members: list the members in --endpoints instead", proxy.url);
@@ -321,10 +363,9 @@ async fn ask_members(config: &Config, options: &Options) -> Cluster {
     }
     cluster.listed = member_list(&cluster);
     cluster.advertised = advertised(&early, &cluster).await;
-    verify_advertised(&early, &mut cluster).await;
+    let (found, servers) = servers::find(&early, &mut cluster).await;
 
-    let session = Session { end, ..early };
-    let found = answering(&cluster);
+    let session = Session { end, servers: Arc::new(servers), ..early };
     let details = found.iter().map(|(id, contact, identity)| {
         let is_verified = cluster.is_verified(*id);
         member::examine(session.clone(), *id, cluster.name(*id), contact.clone(), identity.clone(), is_verified)
@@ -389,76 +430,20 @@ async fn advertised(session: &Session, cluster: &Cluster) -> Vec<(u64, Contact)>
         .listed
         .iter()
         .flat_map(|member| member.client_ur_ls.iter().map(|url| (member.id, strip_user_info(url))));
+    let expected = Expected {
+        cluster_id: cluster.named.iter().find_map(Contact::cluster_id).unwrap_or_default(),
+        member_ids: cluster.listed.iter().map(|member| member.id).collect(),
+    };
     let mut visits = Vec::new();
     for (id, url) in urls.filter(|(_, url)| !is_local_to_member(cluster, url) && !is_named(url)).take(MAX_ADVERTISED) {
         let is_known = cluster.named.iter().any(|named| named.member_id() == Some(id));
-        let session = session.clone();
+        let (session, expected) = (session.clone(), expected.clone());
         visits.push(async move {
-            let contact = session.clone().probe_endpoint(url).await;
-            (id, if is_known { contact } else { session.identify(contact).await })
+            let contact = session.clone().probe_endpoint(url, Some(expected)).await;
+            (id, if is_known { contact } else { session.identify(contact, None).await })
         });
     }
     all(visits).await
-}
-
-/// Tests the servers at advertised URLs that have the ids of a member. Discards the answers of those that follow
-/// another log, and marks those without a proof as unverified.
-async fn verify_advertised(session: &Session, cluster: &mut Cluster) {
-    let party = |contact: &Contact| {
-        let status = contact.identity.as_ref()?.status.clone().ok()?;
-        Some(Party { client: session.client(&contact.url), status })
-    };
-    let known = of_first_cluster(cluster).filter_map(|contact| Some((party(contact)?, contact.conditions.is_ok())));
-    let known = known.max_by_key(|(it, _)| (it.status.leader != 0, !it.status.is_learner));
-    let cluster_id = cluster.named.iter().find_map(Contact::cluster_id);
-    let (mut parties, mut candidates) = (Vec::new(), Vec::new());
-    for (id, contact) in cluster.advertised.iter_mut().filter(|(id, contact)| has_ids(contact, *id, cluster_id)) {
-        match party(contact) {
-            Some(party) => {
-                parties.push(party);
-                candidates.push((*id, contact));
-            }
-            None => cluster.unverified.push(*id),
-        }
-    }
-    let outcomes = match known.filter(|_| !session.read_only) {
-        Some((known, is_dolmen)) => {
-            let proof = async { Ok::<_, Missing>(prove(&known, is_dolmen, parties).await) };
-            session.within(CALL_TIMEOUT, proof).await.unwrap_or_default()
-        }
-        None => Vec::new(),
-    };
-    let mut outcomes = outcomes.into_iter();
-    for (id, contact) in candidates {
-        match outcomes.next() {
-            Some(Outcome::Proven) => {}
-            Some(Outcome::OtherCluster) => (contact.identity, contact.conditions) = (None, Err(Missing::OtherMember)),
-            Some(Outcome::Unknown(_)) | None => cluster.unverified.push(id),
-        }
-    }
-}
-
-/// Whether a server claims to be the member `id`, and names no other cluster.
-fn has_ids(contact: &Contact, id: u64, cluster_id: Option<u64>) -> bool {
-    contact.member_id() == Some(id) && contact.cluster_id().is_none_or(|own| Some(own) == cluster_id)
-}
-
-/// A member's id, the URL at which it responded, and its first responses.
-type RespondingMember = (u64, Contact, Identity);
-
-/// One contact for each member of the cluster that answered.
-fn answering(cluster: &Cluster) -> Vec<RespondingMember> {
-    let cluster_id = cluster.named.iter().find_map(Contact::cluster_id);
-    let genuine = cluster.advertised.iter().filter(|(id, contact)| has_ids(contact, *id, cluster_id));
-    let mut found: Vec<RespondingMember> = Vec::new();
-    for contact in of_first_cluster(cluster).chain(genuine.map(|(_, contact)| contact)) {
-        if let (Some(id), Some(identity)) = (contact.member_id(), &contact.identity)
-            && found.iter().all(|(known, ..)| *known != id)
-        {
-            found.push((id, contact.clone(), identity.clone()));
-        }
-    }
-    found
 }
 
 /// The start of a command that reaches the same cluster. It asks for the password.
@@ -487,7 +472,6 @@ mod tests {
     #[test]
     fn credentials_go_to_advertised_urls_only_on_request_and_never_with_less_protection() {
         for (named, url, trusts_advertised, expected) in [
-            ("http://a:1", "http://a:1", false, true),
             ("http://a:1", "http://b:1", false, false),
             ("https://a:1", "https://b:1", false, false),
             ("http://a:1", "http://b:1", true, true),

@@ -32,8 +32,8 @@ pub async fn examine(
         status.map(|status| (!status.is_learner, status.leader != 0, status.leader != *id))
     };
     let serving = found.iter().filter(|(_, contact, _)| contact.starting().is_none());
-    let Some((_, contact, _)) = serving.max_by_key(fitness) else { return (None, None) };
-    let client = session.client(&contact.url);
+    let Some((id, contact, _)) = serving.max_by_key(fitness) else { return (None, None) };
+    let client = session.member_client(*id, &contact.url);
     let permissions = Permissions::read(session, &client, contact).await;
 
     let mut old_secrets = Err(Missing::Unsupported);
@@ -131,7 +131,8 @@ pub async fn hashes(
     let mut asked = Vec::new();
     for voter in voters {
         let may_hash = if migration.is_some() { Ok(true) } else { voter.is_cheap_to_hash() };
-        let (id, client, session) = (voter.id, session.client(&voter.url), session.as_root(&voter.conditions));
+        let (id, session) = (voter.id, session.as_root(&voter.conditions));
+        let client = session.member_client(id, &voter.url);
         asked.push(async move {
             let answer = match may_hash {
                 Ok(true) => session.within(TOTAL_TIMEOUT.max(timeout), client.hash_kv(requested)).await,

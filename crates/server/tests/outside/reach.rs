@@ -1,5 +1,8 @@
 //! Commands know who answered. The scenarios `reach` try all of them in each way; these are the cases beside those.
 
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use dolmen_harness::balancer::Balancer;
@@ -21,6 +24,90 @@ fn at(endpoints: &str, line: &str) -> Outcome {
 
 fn address(server: &Server) -> String {
     server.client[0].address.to_string()
+}
+
+/// A peer URL in front of a member's port. It silently drops what belongs to the connections of the member in `cut`.
+struct Relay {
+    url: String,
+    /// An id in hexadecimal.
+    cut: Arc<OnceLock<String>>,
+}
+
+impl Relay {
+    fn start(port: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let relay = Self { url: format!("http://{}", listener.local_addr().expect("an address")), cut: Arc::default() };
+        let cut = relay.cut.clone();
+        std::thread::spawn(move || {
+            for caller in listener.incoming().flatten() {
+                let Ok(member) = TcpStream::connect(port) else { continue };
+                let connection = Arc::new(([caller, member], OnceLock::new()));
+                for from in 0..2 {
+                    let (connection, cut) = (connection.clone(), cut.clone());
+                    std::thread::spawn(move || {
+                        let (sockets, caller) = &*connection;
+                        Self::forward(&sockets[from], &sockets[1 - from], caller, &cut);
+                    });
+                }
+            }
+        });
+        relay
+    }
+
+    fn forward(mut from: &TcpStream, mut to: &TcpStream, caller: &OnceLock<String>, cut: &OnceLock<String>) {
+        let is_cut = || caller.get().is_some() && caller.get() == cut.get();
+        let mut bytes = [0; 16 << 10];
+        while let Ok(length @ 1..) = from.read(&mut bytes) {
+            let text = String::from_utf8_lossy(&bytes[..length]).to_lowercase();
+            if let Some(id) = text.lines().find_map(|line| line.strip_prefix("x-server-from: ")) {
+                caller.get_or_init(|| id.to_owned());
+            }
+            if !is_cut() && to.write_all(&bytes[..length]).is_err() {
+                break;
+            }
+        }
+        if !is_cut() {
+            let _closed_already = to.shutdown(Shutdown::Both);
+        }
+    }
+}
+
+#[test]
+fn the_leader_is_not_safe_to_stop_just_after_the_link_between_the_followers_is_cut() {
+    let cluster = Cluster::new();
+    let relays = cluster.ports.map(|ports| Relay::start(ports[2].address));
+    let all = [0, 1, 2].map(|n| format!("m{n}={}", relays[n].url)).join(",");
+    let mut members = [0, 1, 2]
+        .map(|n| cluster.spawn(n, &["--initial-cluster", &all, "--initial-advertise-peer-urls", &relays[n].url]));
+    members.iter_mut().for_each(Server::wait_until_ready);
+    let metrics = |n: usize| member::get(&address(&members[n]), "/metrics").unwrap_or_default();
+    let is_active = |line: &&str| line.starts_with("etcd_network_active_peers{") && line.ends_with(" 1");
+    wait_for("all links", || (0..3).all(|n| metrics(n).lines().filter(is_active).count() == 2).then_some(()));
+    let id = |n: usize| {
+        let status = at(&address(&members[n]), "ctl endpoint status -w json").ok().json();
+        format!("{:x}", status[0]["Status"]["header"]["member_id"].as_u64().expect("an id"))
+    };
+    let ids = [0, 1, 2].map(id);
+    let leader = wait_for("a leader", || (0..3).find(|n| metrics(*n).contains("\netcd_server_is_leader 1")));
+    let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    relays[one].cut.get_or_init(|| ids[other].clone());
+    relays[other].cut.get_or_init(|| ids[one].clone());
+    at(&address(&members[leader]), &format!("ctl member drain m{leader}")).exits(1).names("not safe to stop");
+}
+
+#[test]
+fn doctor_examines_each_member_behind_a_balancer() {
+    let cluster = Cluster::new();
+    let [unreachable] = ports::free();
+    let mut members = [0, 1, 2].map(|n| cluster.spawn(n, &[&format!("--advertise-client-urls=http://{unreachable}")]));
+    members.iter_mut().for_each(Server::wait_until_ready);
+    let balancer = Balancer::start(&members.each_ref().map(address).join(",")).expect("a port");
+    // Doctor's deadlines are fixed, so a loaded machine may need several runs.
+    wait_for("equal hashes of all members", || {
+        let report = at(balancer.address(), "doctor -w json").json();
+        let findings = report["findings"].as_array().expect("a list");
+        findings.iter().any(|it| it["check"] == "data.hashes" && it["status"] == "pass").then_some(())
+    });
 }
 
 #[test]

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dolmen_cli::redact::strip_user_info;
 use dolmen_client::{Client, Code, Error, pb, text};
 use dolmen_types::conditions::Report;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::proof::{Outcome, Party, prove};
 use super::visit::{Expected, Visit, visit, visit_if};
@@ -42,6 +43,9 @@ pub struct Finder {
     client: Client,
     limits: Limits,
     skips_plain_urls: bool,
+    may_write: bool,
+    /// By URL: see [`Finder::through`].
+    given: Option<BTreeMap<String, Client>>,
     asked: Asked,
     cluster_id: u64,
     listed: Vec<pb::Member>,
@@ -98,6 +102,8 @@ impl Finder {
             client,
             limits: Limits { dial, call: timeout },
             skips_plain_urls: false,
+            may_write: true,
+            given: None,
             asked: Asked::Nobody,
             cluster_id: 0,
             listed: Vec::new(),
@@ -111,6 +117,31 @@ impl Finder {
     /// If an endpoint has TLS, uses no advertised URL without it, even if there is no login to protect.
     pub fn within_tls(self) -> Self {
         Self { skips_plain_urls: true, ..self }
+    }
+
+    /// Sends no request through the log, so that all servers at advertised URLs stay doubtful.
+    pub fn read_only(self) -> Self {
+        Self { may_write: false, ..self }
+    }
+
+    /// Asks only these URLs, each through its client and with that one's credentials. For a caller that has tried the URLs
+    /// itself.
+    pub fn through(self, clients: BTreeMap<String, Client>) -> Self {
+        Self { given: Some(clients), ..self }
+    }
+
+    /// Whether the server at `url` has the ids of a member, but follows another log.
+    pub fn has_refuted(&self, url: &str) -> bool {
+        self.refuted.keys().any(|(refuted, _)| strip_user_info(refuted) == url)
+    }
+
+    /// Whether `url` is shown to lead to a server with the cluster's ids and another log. It need not be advertised.
+    pub async fn leads_to_twin(&mut self, url: &str) -> bool {
+        if self.at_endpoints().await.is_err() {
+            return false;
+        }
+        let servers: Vec<Server> = self.visit_advertised(url).await.servers.into_iter().map(|(it, _)| it).collect();
+        self.prove(&servers).await.iter().any(|outcome| matches!(outcome, Outcome::OtherCluster))
     }
 
     /// Makes the next view a new one. Known members are asked even if the endpoints no longer answer.
@@ -156,6 +187,17 @@ impl Finder {
         self.view()
     }
 
+    /// As [`Finder::find`], with the answers that have come by `deadline`.
+    ///
+    /// # Errors
+    /// No server has answered.
+    pub async fn find_until(&mut self, deadline: Instant) -> Result<View, Absence> {
+        match timeout_at(deadline, self.find()).await {
+            Ok(view) => view,
+            Err(_) => self.view(),
+        }
+    }
+
     /// As other calls do, this waits for a server that is just starting, unless another one answers.
     async fn ask_endpoints(&mut self) {
         let (begun, mut limits) = (Instant::now(), self.limits);
@@ -198,7 +240,8 @@ impl Finder {
         let config = self.client.config();
         let sends_credentials = (config.user.is_some() || config.token.is_some()) && !config.withholds_login(url);
         let was_verified = self.earlier.iter().any(|server| server.endpoint == url && server.doubt.is_none());
-        let expected = (sends_credentials && !config.authenticates(url) && !was_verified).then(|| Expected {
+        let is_trusted = config.authenticates(url) || was_verified || self.given.is_some();
+        let expected = (sends_credentials && !is_trusted).then(|| Expected {
             cluster_id: self.cluster_id,
             member_ids: self.listed.iter().map(|member| member.id).collect(),
         });
@@ -251,7 +294,11 @@ impl Finder {
                 let limits = Limits { dial: deadline - now, ..self.limits };
                 let balancers = self.possible_balancers(waves == 0);
                 for url in balancers.iter().flat_map(|url| std::iter::repeat_n(url, size)) {
-                    visits.spawn(visit(url.clone(), vec![self.client.at(url)], limits));
+                    visits.spawn(visit(
+                        url.clone(),
+                        Vec::from_iter(self.given_client(url).map(|it| it.at(url))),
+                        limits,
+                    ));
                 }
                 waves += u32::from(!balancers.is_empty());
                 next_wave = now + self.limits.dial / (MAX_WAVES + 1);
@@ -300,8 +347,16 @@ impl Finder {
         self.found.named.contains(&id) || self.found.servers.get(&id).is_some_and(|server| server.doubt.is_none())
     }
 
-    /// The earlier connections to a URL, or else a new one.
+    /// The client with the credentials for a URL; `None` if the URL is not to be asked.
+    fn given_client(&self, url: &str) -> Option<&Client> {
+        self.given.as_ref().map_or(Some(&self.client), |given| given.get(&strip_user_info(url)))
+    }
+
+    /// The given or earlier connections to a URL, or else a new one.
     fn clients(&self, url: &str) -> Vec<Client> {
+        if self.given.is_some() {
+            return Vec::from_iter(self.given_client(url).cloned());
+        }
         let earlier = self.earlier.iter().filter(|server| server.endpoint == url);
         let clients: Vec<Client> = earlier.map(|server| server.client.clone()).collect();
         if clients.is_empty() { vec![self.client.at(url)] } else { clients }
@@ -404,7 +459,7 @@ impl Finder {
         !self.refuted.is_empty()
     }
 
-    /// The outcome for each candidate; none if there is no verified member to compare with.
+    /// The outcome for each candidate; none if there is no verified member to write to.
     async fn prove(&self, candidates: &[Server]) -> Vec<Outcome> {
         let party = |server: &Server| Party {
             client: server.client.with_timeout(Some(self.limits.call)),
@@ -414,7 +469,7 @@ impl Finder {
         let members = verified.filter(|server| self.listed.iter().any(|it| it.id == server.id()));
         let known =
             members.max_by_key(|it| (it.status.leader != 0, !it.status.is_learner, it.status.raft_term, it.leads()));
-        let Some(known) = known else { return Vec::new() };
+        let Some(known) = known.filter(|_| self.may_write) else { return Vec::new() };
         prove(&party(known), known.is_dolmen, candidates.iter().map(party).collect()).await
     }
 

@@ -67,6 +67,12 @@ pub async fn visit_if(expected: Option<Expected>, url: String, clients: Vec<Clie
     visit(url, clients, limits).await
 }
 
+/// Whether the only endpoint of `client` shows the expected ids to an anonymous caller. `limit`: for each call.
+pub async fn shows_ids(expected: &Expected, client: &Client, limit: Duration) -> bool {
+    let [url] = client.endpoints() else { return false };
+    has_ids(expected, url, client.anonymous(), Limits { dial: limit, call: limit }).await.unwrap_or(false)
+}
+
 async fn has_ids(expected: &Expected, url: &str, client: Client, limits: Limits) -> Result<bool, Absence> {
     let identify = async {
         client.with_timeout(Some(limits.dial)).dial().await?;
