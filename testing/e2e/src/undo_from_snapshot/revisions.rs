@@ -210,7 +210,7 @@ fn marked_objects(etcd: &Etcd) -> Result {
     etcd.undo(&format!("{key} --exact"), &[], 0)?;
     etcd.expect(&format!("get {key}"), 0, &["uid", "!deletionTimestamp"])?;
     etcd.remove(&[OWNER, "secrets/shop/db"])?;
-    etcd.undo(&key, &["Left out", "/registry/secrets/shop/@"], 0)?;
+    etcd.undo(&key, &["Other deletions", "/registry/secrets/shop/@"], 0)?;
     etcd.all(&[&format!(r#"put {key} {{"metadata":{{"uid":"another"}}}}"#)])?;
     etcd.expect(&format!("undo {key}"), 3, &["!was overwritten"])?;
     etcd.expect(&format!("undo {key} --exact --at rev:{}", etcd.rev(4)), 3, &["new ones have their names"])?;
