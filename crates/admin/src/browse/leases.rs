@@ -4,15 +4,19 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dolmen_client::mvccpb::KeyValue;
-use dolmen_client::{Client, Code, Error, SortOrder, SortTarget, pb};
+use dolmen_client::{Client, Code, Error, pb};
 use dolmen_kubernetes::Layout;
 
 use super::edit::{EditError, is_kubernetes};
+use super::pager::{Options, Pager};
+use super::prefix_range;
 
 /// Number of leases in a page: each takes a call.
 pub const PAGE: usize = 100;
 /// Maximum number of keys to keep of a lease, and to read of a lock.
 const KEYS: usize = 20;
+/// A prefix with more keys is not shown as a lock.
+const MAX_CONTENDERS: usize = 5_000;
 
 /// A page of leases.
 #[derive(Debug, Default)]
@@ -45,11 +49,24 @@ pub async fn read(client: &Client, skip: usize) -> Result<Leases, Error> {
         found.leases.push((lease, count));
     }
     for name in names.into_iter().take(PAGE) {
-        let get = client.get([&name[..], b"/"].concat()).prefix().keys_only(true).limit(KEYS as i64);
-        let queue = permitted(get.sort(SortTarget::Create, SortOrder::Ascend).await)?;
-        found.locks.extend(queue.map(|queue| (name, queue.kvs)));
+        let queue = permitted(queue(client, &name).await)?.flatten();
+        found.locks.extend(queue.map(|queue| (name, queue)));
     }
     Ok(found)
+}
+
+/// The oldest keys of a lock; `None` if it has too many. To sort them itself, etcd would load all values at once.
+async fn queue(client: &Client, name: &[u8]) -> Result<Option<Vec<KeyValue>>, Error> {
+    let (mut pager, mut keys) = (Pager::new(prefix_range(&[name, b"/"].concat())), Vec::new());
+    while let Some(page) = pager.next(client, Options { keys_only: true, ..Options::default() }).await? {
+        keys.extend(page.kvs);
+        if keys.len() > MAX_CONTENDERS {
+            return Ok(None);
+        }
+    }
+    keys.sort_by_key(|kv| kv.create_revision);
+    keys.truncate(KEYS);
+    Ok(Some(keys))
 }
 
 /// The keys that revoking a lease would delete, in order.

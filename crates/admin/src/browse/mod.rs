@@ -5,6 +5,7 @@ pub mod access;
 pub mod edit;
 pub mod leases;
 pub mod members;
+pub mod pager;
 pub mod pages;
 pub mod samples;
 pub mod search;

@@ -6,6 +6,7 @@ use dolmen_client::mvccpb::KeyValue;
 use dolmen_client::{Client, Code, Error, next_page_key, text};
 
 use super::access::Readable;
+use super::pager::{Options, PAGE_BYTES, Pager};
 use super::{is_unimplemented, revision_of};
 use crate::history::after;
 
@@ -31,29 +32,38 @@ pub struct Pages<'a> {
 }
 
 impl Pages<'_> {
-    /// The first keys of a range (start, end). `limit` does not apply to a compacted revision. A page that is empty may
-    /// still have a next one.
+    /// The first keys of a range (start, end): about `limit`, or fewer if they are large. `limit` does not apply to a
+    /// compacted revision. A page that is empty may still have a next one.
     ///
     /// # Errors
     /// The revision is before the history; no permission; a connection error.
     pub async fn read(&mut self, range: &(Bytes, Bytes), limit: i64, values: bool) -> Result<Page, Error> {
         let mut parts = self.readable.clip(range).into_iter();
         let Some((start, end)) = parts.next() else { return Ok(Page::default()) };
-        let get = self.client.get(start.clone()).range_end(end.clone()).revision(self.revision);
-        let (kvs, more) = match get.limit(limit).keys_only(!values).serializable(true).await {
-            Ok(found) => {
-                if self.revision == 0 {
-                    self.revision = revision_of(found.header.as_ref());
-                }
-                (found.kvs, found.more)
-            }
+        let (kvs, within) = match self.uncompacted((start.clone(), end.clone()), limit, values).await {
             Err(compacted) if compacted.is(text::COMPACTED) => {
-                self.past(start, end).await.map_err(|error| if is_unimplemented(&error) { compacted } else { error })?
+                let past = self.past(start, end).await;
+                let (kvs, more) = past.map_err(|error| if is_unimplemented(&error) { compacted } else { error })?;
+                let next = next_page_key(&kvs, more);
+                (kvs, next)
             }
-            Err(error) => return Err(error),
+            found => found.map(|page| (page.kvs, page.next))?,
         };
-        let within = next_page_key(&kvs, more);
         Ok(Page { next: within.or(parts.next().map(|(start, _)| start)), kvs })
+    }
+
+    async fn uncompacted(&mut self, range: (Bytes, Bytes), limit: i64, values: bool) -> Result<Page, Error> {
+        let (mut pager, mut kvs, mut bytes) = (Pager::new(range), Vec::new(), 0);
+        while (kvs.len() as i64) < limit && bytes < PAGE_BYTES {
+            let options = Options { revision: self.revision, keys_only: !values, serializable: true };
+            let Some(found) = pager.next(self.client, options).await? else { break };
+            if self.revision == 0 {
+                self.revision = revision_of(found.header.as_ref());
+            }
+            bytes += found.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
+            kvs.extend(found.kvs);
+        }
+        Ok(Page { kvs, next: pager.start().cloned() })
     }
 
     /// One key with its value.

@@ -14,10 +14,10 @@ use super::{is_unimplemented, prefix_range, tree};
 const MAX_MATCHES: usize = 100;
 /// A client-side search also ends with the first page after this time.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
-/// The number of keys per range request when values are read.
+/// The number of keys between two reports when values are read.
 const PAGE_WITH_VALUES: i64 = 100;
 /// The same when only key names are.
-const PAGE_OF_NAMES: i64 = 5_000;
+const PAGE_OF_NAMES: i64 = 2_000;
 
 /// Runs a search, and passes on its responses until `report` returns false. The last has `next` unless every key was
 /// examined.

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dolmen_admin::browse::pager::{Options, Pager};
 use dolmen_client::mvccpb::event::EventType;
 use dolmen_client::mvccpb::{Event, KeyValue};
 use dolmen_client::{Client, text};
@@ -16,10 +17,11 @@ use dolmen_proto::etcdserverpb::InternalMirrorRequest;
 use dolmen_types::KeyRange;
 use prost::Message;
 
-use super::pages::{PAGE_KEYS, Pages};
 use super::{ENTRY_BYTES, Stop, ZERO, apply, check_space, temporary_file};
 use crate::services::Services;
 
+/// With etcd's default limit of 1.5 MiB for a write, a page has at most 30 MiB.
+pub const PAGE_KEYS: usize = 20;
 /// Shorter pauses are added up, because timers are too coarse for them.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,27 +68,24 @@ async fn scan(
     page_keys: usize,
     mut visit: impl FnMut(Vec<Event>) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
-    let (etcd, mut pages) = (etcd.with_timeout(Some(PAGE_TIMEOUT)), Pages::new(page_keys));
+    let (etcd, mut pager) = (etcd.with_timeout(Some(PAGE_TIMEOUT)), Pager::new((ZERO, ZERO)).with_limits(1, page_keys));
     let (mut round_trip, mut pause) = (Duration::MAX, Duration::ZERO);
     loop {
-        let (begun, start) = (Instant::now(), pages.start.clone());
-        let request = || etcd.get(start.clone()).range_end(pages.end()).revision(revision).limit(pages.limit as i64);
+        let (begun, start) = (Instant::now(), pager.start().cloned());
+        let options = Options { revision, ..Options::default() };
         // A fixed revision needs no quorum, unless a proxy has chosen a member that is behind.
-        let page = match request().serializable(true).await {
-            Err(error) if error.is(text::FUTURE_REVISION) => request().await?,
+        let page = match pager.next(&etcd, Options { serializable: true, ..options }).await {
+            Err(error) if error.is(text::FUTURE_REVISION) => pager.next(&etcd, options).await?,
             page => page?,
         };
+        let Some((start, page)) = start.zip(page) else { return Ok(()) };
         // Pauses for as long as the request took, so that the etcd member has time for other clients.
         let took = begun.elapsed();
         round_trip = round_trip.min(took);
         pause += took.saturating_sub(round_trip);
-        pages.advance(&page);
-        let own = read(store, start, pages.start.clone(), &RangeOptions::default())?;
+        let own = read(store, start, pager.start().cloned().unwrap_or(ZERO), &RangeOptions::default())?;
         visit(difference(own, page.kvs, store.revision(), store.is_complete_copy())?)?;
-        if pages.start == ZERO {
-            return Ok(());
-        }
-        if pause >= MIN_PAUSE {
+        if pause >= MIN_PAUSE && pager.start().is_some() {
             tokio::time::sleep(std::mem::take(&mut pause)).await;
         }
     }

@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::pages::PAGE_KEYS;
+use super::copy::PAGE_KEYS;
 use super::tables::{self, Tables};
 use super::{ENTRY_BYTES, Stop, ZERO, apply, copy, is_denied, is_wrong_password};
 use crate::services::backup::Backups;

@@ -5,7 +5,6 @@
 
 mod copy;
 pub mod follow;
-mod pages;
 mod tables;
 mod upstream;
 
