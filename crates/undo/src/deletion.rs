@@ -25,6 +25,8 @@ pub struct Deletion {
     /// Identifies who removed the first key, if that is not a Kubernetes object. Empty if unknown.
     pub author: String,
     pub members: Members,
+    /// It may have begun before the searched revisions, and so may have more keys than `members`.
+    pub is_partial: bool,
 }
 
 /// Keys, each with the revision to restore it from.

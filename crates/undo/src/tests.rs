@@ -5,6 +5,7 @@
 //! the number of seeds, and `DOLMEN_MODEL_SEED` runs one.
 
 mod cluster;
+mod cost;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,10 +12,11 @@ use dolmen_kubernetes::Encryption;
 use dolmen_proto::mvccpb::KeyValue;
 
 use super::Keys;
+use crate::deletion::Members;
 use crate::error::UndoError;
 use crate::object::Object;
 use crate::scope::Scope;
-use crate::source::history::{HistoryReader, Lookup, ranges_by_folder};
+use crate::source::history::{HistoryReader, Lookup, Range, ranges_by_folder, within};
 
 /// The state when the plan is made.
 pub(super) struct Current {
@@ -96,6 +97,14 @@ impl PastState {
     }
 }
 
+/// The ranges to read. Of namespaces, only the keys of the chosen deletions count once those have ended.
+fn ranges(scope: &Scope) -> Vec<Range> {
+    let is_over = |members: &&Members| !scope.namespaces.is_empty() && members.values().all(|it| it.removed.is_some());
+    let Some(members) = scope.members.as_ref().filter(is_over) else { return scope.ranges.clone() };
+    let keys: BTreeSet<Bytes> = members.keys().cloned().chain(scope.container_keys()).collect();
+    within(&scope.ranges, ranges_by_folder(&keys))
+}
+
 async fn read(
     past: &impl HistoryReader,
     scope: &Scope,
@@ -104,7 +113,7 @@ async fn read(
 ) -> Result<(Moment, Keys, Vec<Gap>), UndoError> {
     let (mut keys, mut all_gaps) = (Keys::new(), Vec::new());
     let added = ranges_by_folder(scope.added.keys()).into_iter().map(|range| (range, Filter::default()));
-    let ranges: Vec<_> = scope.ranges.iter().map(|range| (range.clone(), scope.filter())).chain(added).collect();
+    let ranges: Vec<_> = ranges(scope).into_iter().map(|range| (range, scope.filter())).chain(added).collect();
     for (range, filter) in ranges {
         // The first range pins the revision for the other ranges.
         let gaps;

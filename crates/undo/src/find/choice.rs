@@ -33,13 +33,15 @@ pub(crate) fn members(deletions: &[Deletion]) -> Members {
     all.into_iter().collect()
 }
 
-/// Finds the deletions in the whole store. If the user may not read all keys, searches only the requested ranges.
+/// Finds the deletions that a request may mean, and those around them anywhere in the store. If the user may not read all
+/// keys, searches only the requested ranges. With `from`, the request means all later deletions in its scope.
 pub(crate) async fn find(
     past: &impl HistoryReader,
-    scope: &Scope,
+    restore: &Restore,
     from: Option<Moment>,
     seen: i64,
 ) -> Result<Vec<Deletion>, UndoError> {
+    let scope = &restore.scope();
     let has = |ranges| !history::within(&scope.ranges, ranges).is_empty();
     let query = Query {
         from,
@@ -48,12 +50,27 @@ pub(crate) async fn find(
         with_events: scope.with_volatile && has(scope.layout.ranges_of(&["events"])),
         ..Query::all(&scope.layout)
     };
-    match finder::find(past, &query).await {
+    let meant = async |all: &[Deletion]| {
+        let mut own = all.iter().filter(|it| concerns(it, restore, scope)).peekable();
+        if from.is_some() || own.peek().is_none() && restore.deletions.is_empty() {
+            return Ok(Some(own.filter(|it| !it.is_routine()).cloned().collect()));
+        }
+        match choose(past, all, restore, scope).await {
+            Ok((chosen, _)) | Err(UndoError::Ambiguous(chosen)) => Ok(Some(chosen)),
+            Err(UndoError::NoSuchDeletion(_)) => Ok(None),
+            Err(UndoError::NoDeletion(_) | UndoError::NotDeleted(_) | UndoError::NoSuchRelease) => Ok(Some(Vec::new())),
+            Err(error) => Err(error),
+        }
+    };
+    let mut all = match finder::find_for(past, &query, restore, meant).await {
         Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => {
-            finder::find(past, &Query { ranges: scope.ranges.clone(), ..query }).await
+            finder::find(past, &Query { ranges: scope.searched_by_tenant(), ..query }).await
         }
         found => found,
-    }
+    }?;
+    let (coverage, is_by_key) = (past.coverage(), matches!(restore.target, Target::Keys(_)));
+    all.iter_mut().for_each(|it| it.is_partial = !is_by_key && coverage.may_cut_off(it));
+    Ok(all)
 }
 
 /// The deletions that a request refers to. If it gives no deletion id, also returns the earlier deletions whose keys in
@@ -237,7 +254,7 @@ pub(crate) async fn list(past: &impl HistoryReader, restore: &Restore) -> Result
     let scope = restore.scope();
     let coverage = past.coverage();
     let mut listing = Listing::default();
-    let mut all = find(past, &scope, None, 0).await?;
+    let mut all = find(past, restore, None, 0).await?;
     all.retain(|it| it.last > coverage.oldest && concerns(it, restore, &scope));
     let with_leased = scope.with_leased || all.iter().all(Deletion::is_routine);
     for mut deletion in all {

@@ -5,6 +5,7 @@
 //! `docs/internals/undo.md`.
 
 mod containers;
+mod focus;
 mod grouping;
 mod removals;
 mod routine;
@@ -18,22 +19,33 @@ use dolmen_client::Client;
 use dolmen_client::history::Moment;
 
 pub(crate) use self::containers::unfinished;
+pub(crate) use self::focus::find_for;
 pub(crate) use self::grouping::location;
 pub(crate) use self::removals::Query;
+use self::removals::{Part, Tombstones};
 pub(crate) use self::routine::is_routine_dependent;
 pub(crate) use self::runs::Runs;
 pub(crate) use self::versions::{MAX_DELETION_MILLIS, NEARBY_MILLIS, PASS_PAUSE, PAUSE};
 use crate::deletion::{Deletion, Routine, Subject};
 use crate::error::UndoError;
 use crate::layout::Layout;
-use crate::source::history::HistoryReader;
+use crate::source::history::{HistoryReader, Range};
 
 /// How many milliseconds of history before a period are read, to find where its deletions began.
 pub const MARGIN: i64 = 3_600_000;
 
 /// The deletions and routine removals, in the order in which they began.
 pub(crate) async fn find(past: &impl HistoryReader, query: &Query<'_>) -> Result<Vec<Deletion>, UndoError> {
-    let mut removals = removals::read(past, query).await?;
+    group(past, query, &removals::read_tombstones(past, query).await?, None).await
+}
+
+async fn group(
+    past: &impl HistoryReader,
+    query: &Query<'_>,
+    tombstones: &Tombstones,
+    part: Option<&Part<'_>>,
+) -> Result<Vec<Deletion>, UndoError> {
+    let mut removals = removals::read(past, query, tombstones, part).await?;
     routine::classify(past, query, &mut removals).await?;
     removals.sort_by_key(|removal| removal.first);
     Ok(grouping::group(query.layout, past.coverage().clock, &removals))
@@ -54,6 +66,15 @@ pub struct Listing {
 /// No permission to read all keys; a connection error.
 pub async fn list(client: &Client, layout: &Layout, from: i64, to: i64) -> Result<Listing, UndoError> {
     list_in(client, layout, from, to).await
+}
+
+/// Lists all deletions of the keys in some ranges.
+///
+/// # Errors
+/// No permission to read those; a connection error.
+pub async fn list_ranges(client: &Client, layout: &Layout, ranges: &[Range]) -> Result<Listing, UndoError> {
+    let query = Query { ranges: ranges.to_vec(), from: Some(Moment::default()), ..Query::all(layout) };
+    Ok(listing(find(client, &query).await?, 0, i64::MAX))
 }
 
 /// A faster subset of [`list`]: the deletions since a time, without pods, generated objects and terminating objects.

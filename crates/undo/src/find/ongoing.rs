@@ -75,7 +75,7 @@ impl Ongoing {
         let mut changes = Vec::new();
         for (key, range_end) in ranges {
             let request = ChangesRequest { key, range_end, from: Some(from), to: Some(to), keys_only: true };
-            past.each_change(request, |change| {
+            past.each_filtered_change(request, self.scope.filter(), |change| {
                 let (kv, time) = (change.kv.unwrap_or_default(), if since == 0 { change.time.min(now) } else { now });
                 if kv.mod_revision > since && time >= from.time && self.scope.holds(&kv.key) {
                     changes.push((kv, change.deleted, time));

@@ -12,8 +12,8 @@ use super::formats::Formats;
 use crate::error::UndoError;
 use crate::layout::{CLAIMS, CRDS, Layout, NAMESPACES, NODES, Name, SERVICES, VOLUMES};
 use crate::object::{Object, Owner};
-use crate::plan::Candidates;
-use crate::source::history::{self, HistoryReader};
+use crate::plan::{Candidate, Candidates};
+use crate::source::history::{self, HistoryReader, Range};
 
 /// The keys of deleted objects by name.
 pub(super) struct Deleted<'a>(BTreeMap<&'a [u8], Vec<(Name<'a>, &'a Bytes)>>);
@@ -34,10 +34,15 @@ impl<'a> Deleted<'a> {
     }
 }
 
+/// Whether a proposed change could make Kubernetes or an operator delete what the current object owns.
+fn endangers_dependents(name: &Name, candidate: &Candidate) -> bool {
+    candidate.displaces || candidate.revision != 0 && name.crd_key().is_some()
+}
+
 /// The cluster when the plan is made.
 #[derive(Default)]
 pub(crate) struct Cluster {
-    /// The keys of all objects. Only those that the proposed changes concern are decoded.
+    /// The keys of all objects that the proposed changes may affect. Only those that they concern are decoded.
     pub objects: BTreeMap<Bytes, Option<Object>>,
     /// The keys of the objects deleted since the restore point; `None` if that is not known.
     pub deleted: Option<BTreeSet<Bytes>>,
@@ -75,13 +80,25 @@ impl Cluster {
     ) -> Result<Cluster, UndoError> {
         let mut cluster = Cluster::around(layout, candidates, since.map(|_| BTreeSet::new()));
         let roots: BTreeSet<&[u8]> = super::objects(layout, candidates).map(|(_, name, ..)| name.root).collect();
-        for range in roots.into_iter().flat_map(|root| Layout::of(&String::from_utf8_lossy(root)).ranges()) {
-            match cluster.read_range(past, layout, range, since, seen).await {
-                Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => cluster.forbidden = true,
-                outcome => outcome?,
+        let mut partly_read = Vec::new();
+        for root in roots.into_iter().map(|root| Layout::of(&String::from_utf8_lossy(root))) {
+            let parts = cluster.parts(past, layout, &root, candidates, seen).await?;
+            for range in root.ranges() {
+                match cluster.read_range(past, layout, range, parts.as_deref(), since, seen).await {
+                    Err(UndoError::History(error)) if error.code() == Code::PermissionDenied => {
+                        cluster.forbidden = true
+                    }
+                    outcome => outcome?,
+                }
             }
+            partly_read.extend(parts.map(|_| root));
         }
         cluster.formats.complete(past, layout, candidates, since, seen).await?;
+        if cluster.formats.needs_all_encryptions(layout) {
+            for range in partly_read.iter().flat_map(Layout::ranges) {
+                past.each_last_key(range, Some(history::revision(seen)), |kv| cluster.formats.add(layout, &kv)).await?;
+            }
+        }
         let (Some(revision), Some(deleted)) = (since, &cluster.deleted) else { return Ok(cluster) };
         let is_global =
             |key: &&Bytes| layout.name(key).is_some_and(|name| name.namespace.is_none() && !name.is_routine());
@@ -98,6 +115,30 @@ impl Cluster {
         cluster.read_deleted_owners(past, layout, candidates, revision, seen).await?;
         history::ignore_unreadable(cluster.read_erased(past, layout, candidates, revision, seen).await)?;
         Ok(cluster)
+    }
+
+    /// The ranges of the objects below `root` that the checks need; `None`: all.
+    ///
+    /// Objects of different namespaces affect each other only through addresses, volumes, a Helm release, a CRD, or
+    /// ownership that involves a cluster-scoped object.
+    async fn parts(
+        &self,
+        past: &impl HistoryReader,
+        layout: &Layout,
+        root: &Layout,
+        candidates: &Candidates,
+        seen: i64,
+    ) -> Result<Option<Vec<Range>>, UndoError> {
+        let all = || super::objects(layout, candidates);
+        let reaches_all = all().any(|(_, name, it, object)| {
+            name.namespace_key().is_none() && (endangers_dependents(&name, it) || !object.owners.is_empty())
+        });
+        if reaches_all {
+            return Ok(None);
+        }
+        let of_releases = self.releases.iter().filter_map(|it| Some(it.split_once('/')?.0.as_bytes()));
+        let namespaces = all().filter_map(|(_, name, ..)| name.namespace).chain(of_releases).collect();
+        Ok(past.resources(root, seen).await?.map(|it| it.ranges_around(layout, &namespaces, &self.crds)))
     }
 
     async fn read_erased(
@@ -169,7 +210,7 @@ impl Cluster {
             object.references.iter().for_each(|(_, target)| want(target.as_bytes()));
         }
         let all = || super::objects(layout, candidates);
-        let wants_owners = all().any(|(_, name, it, _)| it.displaces || it.revision != 0 && name.crd_key().is_some());
+        let wants_owners = all().any(|(_, name, it, _)| endangers_dependents(&name, it));
         let wants_disks = wants_owners
             || all().any(|(_, name, _, it)| name.resource == "statefulsets" || name.resource == CLAIMS && it.encrypted);
         let wants_nodes = all().any(|(_, name, ..)| name.resource == NODES);
@@ -194,12 +235,21 @@ impl Cluster {
         &mut self,
         past: &impl HistoryReader,
         layout: &Layout,
-        (key, range_end): (Bytes, Bytes),
+        (key, range_end): Range,
+        parts: Option<&[Range]>,
         since: Option<i64>,
         seen: i64,
     ) -> Result<(), UndoError> {
         let now = Moment { revision: seen, time: 0 };
-        past.each_key((key.clone(), range_end.clone()), now, |kv| self.add(layout, &kv)).await?;
+        let whole = (key.clone(), range_end.clone());
+        match parts {
+            None => _ = past.each_key(whole, now, |kv| self.add(layout, &kv)).await?,
+            Some(parts) => {
+                for part in history::within(&[whole], parts.to_vec()) {
+                    past.each_last_key(part, Some(now), |kv| self.add(layout, &kv)).await?;
+                }
+            }
+        }
         let (Some(revision), Some(deleted)) = (since, &mut self.deleted) else { return Ok(()) };
         let from = Some(Moment { revision, time: 0 });
         let request = ChangesRequest { key, range_end, from, to: Some(now), keys_only: true };

@@ -150,6 +150,18 @@ impl Formats {
         }
     }
 
+    /// Whether a check depends on the encryption keys of all other objects. That is so only for a resource without
+    /// objects, which is or may have become encrypted.
+    pub fn needs_all_encryptions(&self, layout: &Layout) -> bool {
+        let is_all_encrypted = self.encryptions.values().any(|it| it.has_namespace);
+        let secrets = layout.ranges_of(&["secrets"]);
+        self.resources.iter().filter(|(_, it)| it.stored.is_empty()).any(|(folder, resource)| {
+            is_all_encrypted
+                || resource.wanted.iter().any(|it| it.encryption.is_some())
+                || secrets.iter().any(|(start, _)| start == folder)
+        })
+    }
+
     /// Searches further keys and the history, up to revision `seen`, for the needed formats that no object passed to
     /// [`Self::add`] had. `since` is the revision being restored, or `None` for a snapshot.
     pub async fn complete(

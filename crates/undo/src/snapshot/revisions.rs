@@ -4,15 +4,17 @@
 //! into a [`Snapshot`], which is handled like a snapshot file.
 
 mod etcd;
+mod older;
 mod search;
 mod state;
 mod watch;
 
-use dolmen_admin::history::{Filter, prefix_range};
+use dolmen_admin::history::Filter;
 use dolmen_client::Client;
 use dolmen_client::history::{Change, ChangesRequest};
 
 use self::etcd::Etcd;
+use self::search::Goal;
 use crate::deletion::{Deletion, Subject};
 use crate::error::{Alternatives, UndoError};
 use crate::find::choice;
@@ -22,11 +24,8 @@ use crate::plan::selection::Selection;
 use crate::request::{Point, Restore, Source, Target};
 use crate::scope::Scope;
 use crate::snapshot::Snapshot;
-use crate::source::history::{self, HistoryReader};
+use crate::source::history::{HistoryReader, NEAR_REVISIONS};
 use crate::source::log::{Log, Reader, Store};
-
-/// Requests that are at most this many revisions apart may be of one command, even in a busy cluster.
-const NEAR_REVISIONS: i64 = 100;
 
 /// The changes that were found in a running etcd.
 pub struct Search {
@@ -47,7 +46,30 @@ impl Search {
     /// # Errors
     /// No permission to read the scope; a connection error.
     pub async fn run(client: &Client, scope: &Scope) -> Result<Self, UndoError> {
-        Etcd::with(client, scope, async |etcd| search::run(etcd, scope).await).await
+        Etcd::with(client, scope, async |etcd| search::run(etcd, scope, Goal::All).await).await
+    }
+
+    /// Like [`Search::run`], but stops once it has what a request means. Deletions that the request names by id are found
+    /// in any revision that etcd still has.
+    ///
+    /// # Errors
+    /// As for [`Search::run`].
+    pub async fn for_request(client: &Client, restore: &Restore) -> Result<Self, UndoError> {
+        let goal = match (restore.deletions.iter().min(), &restore.source) {
+            (Some(id), _) => Goal::Deletions(*id),
+            (None, Source::History(Point::Revision(revision))) => Goal::Since(revision.saturating_add(1)),
+            (None, Source::Deletion) => Goal::Named,
+            (None, _) => Goal::All,
+        };
+        let scope = restore.scope();
+        let search = async |etcd| {
+            let mut search = search::run(etcd, &scope, goal).await?;
+            if !restore.deletions.is_empty() {
+                older::extend(&mut search, etcd, restore).await?;
+            }
+            Ok(search)
+        };
+        Etcd::with(client, &scope, search).await
     }
 
     /// The deletions that a request may mean, oldest first.
@@ -85,8 +107,8 @@ impl Search {
     /// No deletion or several fit; the revision is compacted or in the future; the scope is too large.
     pub async fn open(&self, restore: &mut Restore) -> Result<Snapshot, UndoError> {
         let reader = self.reader();
-        // Only an interrupted run has both deletions and a revision. If its deletions have become too old for the
-        // search, its scope at that revision is the closest that is left.
+        // Only an interrupted run has both deletions and a revision. If its deletions have been
+        // compacted, its scope at that revision is the closest that is left.
         let is_pinned = matches!(restore.source, Source::History(Point::Revision(_)));
         let is_too_old = restore.deletions.iter().any(|id| *id <= self.searched_after);
         if is_pinned && is_too_old && matches!(restore.target, Target::Prefix(_)) {
@@ -124,9 +146,7 @@ impl Search {
     async fn require_beginning(&self, etcd: &Etcd<'_>, deletions: &[Deletion]) -> Result<(), UndoError> {
         let runs = deletions.iter().filter(|it| matches!(it.subject, Subject::Keys(_) | Subject::Tracked(_)));
         for deletion in runs.filter(|it| it.id <= self.searched_after + NEAR_REVISIONS) {
-            let first = deletion.members.iter().min_by_key(|(_, member)| member.first);
-            let folder = prefix_range(&first.map(|(key, _)| history::folder(key)).unwrap_or_default());
-            if etcd.shrinks_before(&folder, self.searched_after, NEAR_REVISIONS).await? {
+            if etcd.shrinks_before(&older::first_folder(deletion), self.searched_after, NEAR_REVISIONS).await? {
                 return Err(UndoError::CutOff(deletion.id));
             }
         }

@@ -6,13 +6,18 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use dolmen_admin::browse::pager::{Options, Pager};
 use dolmen_admin::history::{Filter, after, changes, each_known_key, require_no_gaps};
-use dolmen_client::{Client, Code, history};
+use dolmen_client::{Client, Code, history, text};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::marks::MARK_MILLIS;
 
 use crate::clock::Clock;
+use crate::deletion::{Deletion, Subject};
 use crate::error::UndoError;
+use crate::find::finder::PAUSE;
+use crate::layout::Layout;
+use crate::source::live::{self, Resources};
 
 /// Keys with their values.
 pub type Keys = BTreeMap<Bytes, KeyValue>;
@@ -21,8 +26,8 @@ pub type Range = (Bytes, Bytes);
 
 /// The most requests that read a set of keys. Beyond that, one request covers several neighboring key prefixes.
 const MAX_RANGES: usize = 256;
-/// The most current keys that one request reads.
-const PAGE: i64 = 500;
+/// Requests that are at most this many revisions apart may be of one command, even in a busy cluster.
+pub(crate) const NEAR_REVISIONS: i64 = 100;
 
 /// Converts a revision to a `Moment`, which identifies a point in the history by revision or by time.
 pub(crate) fn revision(revision: i64) -> history::Moment {
@@ -49,6 +54,21 @@ pub(crate) struct Coverage {
     pub oldest: i64,
     /// Changes up to this revision may be missing.
     pub searched_after: i64,
+    /// The time of the first searched revision.
+    pub start_time: i64,
+}
+
+impl Coverage {
+    /// Whether a deletion may have removed keys in revisions that were not searched.
+    pub fn may_cut_off(&self, deletion: &Deletion) -> bool {
+        let is_near = deletion.id <= self.searched_after + NEAR_REVISIONS
+            || self.clock == Clock::Renewals && deletion.time - self.start_time <= PAUSE;
+        match deletion.subject {
+            Subject::Request | Subject::Routine(_) => false,
+            Subject::Container(_) | Subject::Release(_) => deletion.id <= self.searched_after,
+            Subject::Keys(_) | Subject::Tracked(_) => self.searched_after > self.oldest && is_near,
+        }
+    }
 }
 
 /// Read access to past values of keys, either from a member or from data in memory.
@@ -109,8 +129,14 @@ pub(crate) trait HistoryReader {
         self.each_known_key(range, Filter::default(), to.unwrap_or_default(), visit).await.map(drop)
     }
 
-    /// For readers whose other methods skip keys to save work: visits all keys of a range at a revision, until `visit`
-    /// breaks.
+    /// The resources of Kubernetes at a revision (0: now), with which a caller can read single namespaces. `None` if that
+    /// would save nothing.
+    async fn resources(&self, _layout: &Layout, _revision: i64) -> Result<Option<Resources>, UndoError> {
+        Ok(None)
+    }
+
+    /// For readers that skip keys to save work, or that tell their [resources](Self::resources): visits all keys of a
+    /// range at a revision, until `visit` breaks.
     async fn search_skipped(
         &self,
         _range: Range,
@@ -166,20 +192,49 @@ pub(crate) fn ignore_unreadable(read: Result<(), UndoError>) -> Result<(), UndoE
 }
 
 impl HistoryReader for Client {
+    /// Uses the member's index, unless the revision is compacted.
     async fn each_last_key(
         &self,
-        (start, end): Range,
+        range: Range,
         to: Option<history::Moment>,
         mut visit: impl FnMut(KeyValue),
     ) -> Result<(), UndoError> {
-        if let Some(to) = to {
-            return self.each_known_key((start, end), Filter::default(), to, visit).await.map(drop);
+        let at = to.unwrap_or_default();
+        if at.time != 0 {
+            return self.each_known_key(range, Filter::default(), at, visit).await.map(drop);
         }
-        let mut pages = self.get(start).range_end(end).limit(PAGE).pages();
-        while let Some(page) = pages.next().await.map_err(UndoError::History)? {
-            page.kvs.into_iter().for_each(&mut visit);
+        let mut pager = Pager::new(range.clone());
+        loop {
+            match pager.next(self, Options { revision: at.revision, ..Options::default() }).await {
+                Ok(Some(page)) => page.kvs.into_iter().for_each(&mut visit),
+                Ok(None) => return Ok(()),
+                Err(error) if error.is(text::COMPACTED) => break,
+                Err(error) => return Err(UndoError::History(error)),
+            }
         }
-        Ok(())
+        let rest = (pager.start().cloned().unwrap_or(range.0), range.1);
+        self.each_known_key(rest, Filter::default(), at, visit).await.map(drop)
+    }
+
+    async fn resources(&self, layout: &Layout, revision: i64) -> Result<Option<Resources>, UndoError> {
+        match Resources::read(self, layout, revision).await {
+            Err(error) if matches!(error.code(), Code::OutOfRange | Code::PermissionDenied) => Ok(None),
+            found => found.map(Some).map_err(UndoError::History),
+        }
+    }
+
+    async fn search_skipped(
+        &self,
+        range: Range,
+        at: i64,
+        mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), UndoError> {
+        match live::read_until(self, range.clone(), at, false, &mut visit).await {
+            Err(UndoError::History(error)) if error.is(text::COMPACTED) => {
+                self.each_last_key(range, Some(revision(at)), |kv| _ = visit(kv)).await
+            }
+            outcome => outcome.map(drop),
+        }
     }
 
     async fn each_known_key(

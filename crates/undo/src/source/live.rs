@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+pub(crate) use dolmen_admin::browse::pager::{FIRST_PAGE_KEYS, PAGE_KEYS};
+use dolmen_admin::browse::pager::{Options, Pager};
 use dolmen_admin::history::{Filter, after, prefix_range};
 use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_client::{Client, Code};
@@ -11,15 +13,9 @@ use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
 
 use crate::error::UndoError;
-use crate::layout::{CLAIMS, Layout, NAMESPACES, SERVICES};
+use crate::layout::{CLAIMS, Layout, SERVICES};
 use crate::scope::Scope;
 use crate::source::history::{self, HistoryReader, Range};
-
-/// The most keys in one response, as in Kubernetes' own lists. etcd holds their values in memory even to return only keys.
-pub(crate) const PAGE_KEYS: usize = 500;
-/// A page with values begins with this many keys, and grows to about [`PAGE_BYTES`].
-pub(crate) const FIRST_PAGE_KEYS: usize = 32;
-const PAGE_BYTES: usize = 8 << 20;
 
 /// Resource discovery gives up after this many requests, because each one makes etcd scan the rest of its index.
 const MAX_RESOURCE_STEPS: usize = 2000;
@@ -33,9 +29,10 @@ pub(crate) struct Resources(BTreeMap<Vec<u8>, Resource>);
 
 #[derive(Default)]
 struct Resource {
-    /// The resource's objects affect only their own namespace. Not true of Services and claims, which hold cluster-wide
-    /// addresses and volumes.
-    is_local: bool,
+    /// The resource's objects have a namespace. Not true of Namespaces themselves.
+    is_namespaced: bool,
+    /// Services and claims hold cluster-wide addresses and volumes, so they affect other namespaces than their own.
+    is_shared: bool,
     is_encrypted: bool,
 }
 
@@ -47,7 +44,8 @@ impl Resources {
     pub fn add(&mut self, layout: &Layout, kv: &KeyValue) {
         let Some(name) = layout.name(&kv.key) else { return };
         let resource = self.0.entry(resource_folder(layout, &kv.key).to_vec()).or_default();
-        resource.is_local = name.namespace.is_some() && !matches!(name.resource, NAMESPACES | SERVICES | CLAIMS);
+        resource.is_namespaced = name.namespace_key().is_some();
+        resource.is_shared = matches!(name.resource, SERVICES | CLAIMS);
         resource.is_encrypted |= is_encrypted(&kv.value);
     }
 
@@ -74,6 +72,39 @@ impl Resources {
         }
         ranges.extend(scope.container_keys().into_iter().map(|key| (key, Bytes::new())));
         ranges
+    }
+
+    /// The sorted ranges of the cluster-scoped objects, of the objects in `namespaces`, and of all objects of the
+    /// resources for which `is_whole` holds.
+    fn ranges(&self, namespaces: &BTreeSet<&[u8]>, is_whole: impl Fn(&[u8], &Resource) -> bool) -> Vec<Range> {
+        let mut ranges = Vec::new();
+        for (folder, resource) in &self.0 {
+            if resource.is_namespaced && namespaces.len() <= MAX_NAMESPACES && !is_whole(folder, resource) {
+                ranges.extend(namespaces.iter().map(|name| prefix_range(&[folder, *name, b"/"].concat())));
+            } else {
+                ranges.push(prefix_range(folder));
+            }
+        }
+        ranges.sort();
+        ranges
+    }
+
+    /// The ranges of the cluster-scoped objects, and of the objects in `namespaces`.
+    pub fn ranges_in(&self, namespaces: &BTreeSet<&[u8]>) -> Vec<Range> {
+        self.ranges(namespaces, |_, _| false)
+    }
+
+    /// Like [`Self::ranges_in`], with all Services and claims, and all objects of the CRDs with these keys.
+    pub fn ranges_around(&self, layout: &Layout, namespaces: &BTreeSet<&[u8]>, crds: &BTreeSet<Bytes>) -> Vec<Range> {
+        self.ranges(namespaces, |folder, resource| {
+            let crd = layout.name(&[folder, b"namespace/name"].concat()).and_then(|name| name.crd_key());
+            resource.is_shared || crd.is_some_and(|key| crds.contains(&key))
+        })
+    }
+
+    /// The key prefixes of the resources whose objects have a namespace.
+    pub fn namespaced(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().filter(|(_, resource)| resource.is_namespaced).map(|(folder, _)| &folder[..])
     }
 
     /// Discovers the resources by reading one key of each at a revision (0: now).
@@ -128,15 +159,7 @@ impl<'a> Live<'a> {
         with_encrypted: bool,
     ) -> Self {
         let namespaces: BTreeSet<&[u8]> = keys.filter_map(|key| layout.name(key)?.namespace).collect();
-        let mut only = Vec::new();
-        for (folder, resource) in &resources.0 {
-            if resource.is_local && namespaces.len() <= MAX_NAMESPACES && !(with_encrypted && resource.is_encrypted) {
-                only.extend(namespaces.iter().map(|name| prefix_range(&[folder, *name, b"/"].concat())));
-            } else {
-                only.push(prefix_range(folder));
-            }
-        }
-        only.sort();
+        let only = resources.ranges(&namespaces, |_, it| it.is_shared || with_encrypted && it.is_encrypted);
         Self { client, only: Some(only) }
     }
 }
@@ -203,21 +226,20 @@ pub(crate) async fn read(
 /// Like [`read`], but stops when `visit` breaks.
 pub(crate) async fn read_until(
     client: &Client,
-    (start, end): Range,
+    range: Range,
     revision: i64,
     keys_only: bool,
     mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
 ) -> Result<i64, UndoError> {
-    let mut limit = if keys_only { PAGE_KEYS } else { FIRST_PAGE_KEYS };
-    let get = client.get(start).range_end(end).revision(revision).keys_only(keys_only).limit(limit as i64);
-    let mut pages = get.pages().pinned();
-    while let Some(page) = pages.next().await.map_err(UndoError::History)? {
-        let bytes: usize = page.kvs.iter().map(|kv| kv.value.len()).sum();
-        limit = (PAGE_BYTES / (bytes / limit).max(1)).clamp(1, PAGE_KEYS);
-        pages.set_limit(limit as i64);
+    let mut pager = Pager::new(range);
+    let mut options = Options { revision, keys_only, ..Options::default() };
+    while let Some(page) = pager.next(client, options).await.map_err(UndoError::History)? {
+        if options.revision == 0 {
+            options.revision = page.header.map_or(0, |header| header.revision);
+        }
         if page.kvs.into_iter().try_for_each(&mut visit).is_break() {
             break;
         }
     }
-    Ok(pages.revision())
+    Ok(options.revision)
 }

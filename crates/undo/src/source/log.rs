@@ -3,7 +3,7 @@
 //! A [`Reader`] presents them as a history, so that deletions are found and chosen by the same rules as on Dolmen. etcd
 //! records neither authors nor times; see [`Clock`] for what stands in for the times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dolmen_admin::history::Filter;
@@ -59,8 +59,8 @@ impl Record {
 #[derive(Default)]
 pub(crate) struct Log {
     records: BTreeMap<Bytes, Vec<Record>>,
-    /// The revisions that wrote each of Kubernetes' Leases.
-    renewals: BTreeMap<Bytes, Vec<i64>>,
+    /// The known versions of each of Kubernetes' Leases, by revision.
+    renewals: BTreeMap<Bytes, BTreeMap<i64, i64>>,
 }
 
 impl Log {
@@ -99,8 +99,26 @@ impl Log {
     pub fn note_renewal(&mut self, layout: &Layout, kv: &KeyValue) {
         if kv.version > 1 && layout.name(&kv.key).is_some_and(|name| matches!(name.resource, "leases" | "masterleases"))
         {
-            self.renewals.entry(Bytes::copy_from_slice(&kv.key)).or_default().push(kv.mod_revision);
+            self.renewals.entry(Bytes::copy_from_slice(&kv.key)).or_default().insert(kv.mod_revision, kv.version);
         }
+    }
+
+    /// The Lease whose renewals stand in for the time.
+    pub fn clock_key(&self) -> Option<&Bytes> {
+        let renewed = self.renewals.iter().filter(|(_, versions)| versions.len() >= MIN_RENEWALS);
+        renewed.max_by_key(|(_, versions)| versions.len()).map(|(key, _)| key)
+    }
+
+    /// The revisions that removed a key, or wrote one that is marked for deletion.
+    pub fn deleting_revisions(&self) -> BTreeSet<i64> {
+        self.records.values().flatten().filter(|it| it.is_deleting()).map(|it| it.revision).collect()
+    }
+
+    /// The first known revision of a key's last deletion.
+    pub fn last_deletion(&self, key: &[u8]) -> Option<i64> {
+        let mut records = self.records.get(key)?.iter().rev().skip_while(|it| !it.is_deleting());
+        let last = records.next()?;
+        Some(records.take_while(|it| it.is_marked).last().unwrap_or(last).revision)
     }
 
     /// Forgets the keys that were deleted up to a revision. A compaction removes their records only after a while.
@@ -130,11 +148,17 @@ impl Log {
 
     /// `oldest` and `searched_after`: see [`Coverage`].
     pub fn reader<'a>(&'a self, layout: &'a Layout, store: Store<'a>, oldest: i64, searched_after: i64) -> Reader<'a> {
-        let busiest = self.renewals.values().filter(|it| it.len() >= MIN_RENEWALS).max_by_key(|it| it.len());
-        let mut ticks = busiest.cloned().unwrap_or_default();
-        ticks.sort_unstable();
+        let (mut ticks, mut renewals, mut previous) = (Vec::new(), 0, i64::MAX);
+        for (&revision, &version) in self.clock_key().into_iter().flat_map(|key| &self.renewals[key]) {
+            // The versions also count the renewals that were not read. They begin anew if the Lease is recreated.
+            renewals += (version - std::mem::replace(&mut previous, version)).max(1);
+            ticks.push((revision, renewals));
+        }
         let clock = if ticks.is_empty() { Clock::None } else { Clock::Renewals };
-        Reader { log: self, layout, store, ticks, coverage: Coverage { clock, oldest, searched_after } }
+        let coverage = Coverage { clock, oldest, searched_after, start_time: 0 };
+        let mut reader = Reader { log: self, layout, store, ticks, coverage };
+        reader.coverage.start_time = reader.time(searched_after + 1);
+        reader
     }
 
     fn range(&self, (start, end): Range) -> impl Iterator<Item = (&Bytes, &Vec<Record>)> {
@@ -158,17 +182,19 @@ pub(crate) struct Reader<'a> {
     log: &'a Log,
     layout: &'a Layout,
     store: Store<'a>,
-    /// The revisions at which the clock advances.
-    ticks: Vec<i64>,
+    /// The revisions at which the clock advances, each with the number of renewals until then.
+    ticks: Vec<(i64, i64)>,
     coverage: Coverage,
 }
 
 impl Reader<'_> {
-    fn time(&self, revision: i64) -> i64 {
+    /// The estimated time of a revision; 0 if there is no estimate.
+    pub fn time(&self, revision: i64) -> i64 {
         if self.ticks.is_empty() || revision <= self.coverage.searched_after {
             return 0;
         }
-        START_MILLIS + RENEWAL_MILLIS * self.ticks.partition_point(|tick| *tick <= revision) as i64
+        let passed = &self.ticks[..self.ticks.partition_point(|(tick, _)| *tick <= revision)];
+        START_MILLIS + RENEWAL_MILLIS * passed.last().map_or(0, |(_, renewals)| *renewals)
     }
 
     fn needs_values(&self, key: &[u8], records: &[Record]) -> bool {

@@ -44,10 +44,17 @@ pub fn table(layout: &Layout, deletions: &[Deletion]) -> Vec<String> {
     let significant: Vec<&Deletion> = earlier.iter().rev().filter(|it| it.is_significant()).take(ROWS).collect();
     let hidden = earlier.len() - significant.len();
     let mut lines = vec![format!("{:<14}  {:<10}  {:>7}  {:>7}  DELETED", "--at", "ID", "KEYS", "MISSING")];
+    let mut has_partial = false;
     for it in significant.into_iter().rev().chain(last) {
         let before = it.id - 1;
         let what = describe(layout, it);
-        lines.push(format!("rev:{before:<10}  {:<10}  {:>7}  {:>7}  {what}", it.id, keys(it).len(), missing(it)));
+        let [keys, missing] =
+            [keys(it).len(), missing(it)].map(|n| format!("{n}{}", if it.is_partial { "+" } else { "" }));
+        lines.push(format!("rev:{before:<10}  {:<10}  {keys:>7}  {missing:>7}  {what}", it.id));
+        has_partial |= it.is_partial;
+    }
+    if has_partial {
+        lines.push("+: the deletion may have begun before the searched revisions, and have more keys.".to_owned());
     }
     if hidden > 0 {
         let more = count(hidden, "earlier deletion");
@@ -68,6 +75,7 @@ pub fn json(layout: &Layout, deletion: &Deletion) -> String {
         .text("subject", &describe(layout, deletion))
         .boolean("significant", deletion.is_significant())
         .uint("missing", missing(deletion) as u64)
+        .boolean("partial", deletion.is_partial)
         .uint("terminating", deletion.terminating() as u64)
         .list("keys", keys(deletion).into_iter().map(|key| json::bytes(key)));
     object.end() + "\n"

@@ -116,6 +116,7 @@ impl<'a> Grouping<'a> {
             subject,
             author: removal.author.clone(),
             members: BTreeMap::new(),
+            is_partial: false,
         });
         self.deletions.len() - 1
     }

@@ -54,7 +54,7 @@ impl<'a> Query<'a> {
 }
 
 /// A key from its creation to its removal.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Removal {
     pub key: Bytes,
     /// When the key was marked for deletion, or else when it was removed.
@@ -109,10 +109,24 @@ impl Removal {
 }
 
 /// By key and the revision of the removal, which is `i64::MAX` for a key that still exists.
-type Removals = BTreeMap<(Bytes, i64), Removal>;
+pub(super) type Removals = BTreeMap<(Bytes, i64), Removal>;
 
-/// The removals, in the order of their keys.
-pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result<Vec<Removal>, UndoError> {
+/// The removals, as far as their tombstones and the journal show them.
+pub(super) struct Tombstones {
+    pub all: Removals,
+    runs: Runs,
+    /// The number of tombstones of each revision.
+    sizes: BTreeMap<i64, usize>,
+}
+
+/// A part of the objects of Kubernetes: the cluster-scoped ones, and those of some namespaces.
+pub(super) struct Part<'a> {
+    pub namespaces: &'a BTreeSet<&'a [u8]>,
+    /// The ranges that hold those of them which still exist.
+    pub ranges: Vec<Range>,
+}
+
+pub(super) async fn read_tombstones(past: &impl HistoryReader, query: &Query<'_>) -> Result<Tombstones, UndoError> {
     let layout = query.layout;
     let runs = Runs::read(past, query.from, query.to).await?;
     let (mut all, mut sizes) = (tombstones(past, query, &runs).await?, BTreeMap::<i64, usize>::new());
@@ -126,11 +140,29 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
             removal.is_cancelled = true;
         }
     }
+    Ok(Tombstones { all, runs, sizes })
+}
+
+/// The removals, in the order of their keys. With a `part`, other objects are left out.
+pub(super) async fn read(
+    past: &impl HistoryReader,
+    query: &Query<'_>,
+    Tombstones { all, runs, sizes }: &Tombstones,
+    part: Option<&Part<'_>>,
+) -> Result<Vec<Removal>, UndoError> {
+    let layout = query.layout;
+    let is_read = |key: &Bytes| {
+        let namespace = layout.name(key).and_then(|name| name.namespace.filter(|_| !name.is_container()));
+        part.zip(namespace).is_none_or(|(part, namespace)| part.namespaces.contains(namespace))
+    };
+    let mut all: Removals =
+        all.iter().filter(|(_, it)| is_read(&it.key)).map(|(at, it)| (at.clone(), it.clone())).collect();
+    let current = part.map_or_else(|| query.ranges.clone(), |part| within(&query.ranges, part.ranges.clone()));
     let is_container = |key: &Bytes| layout.name(key).is_some_and(|name| name.is_container());
     let mut containers = BTreeSet::new();
     let around_events = layout.ranges().into_iter().zip(layout.ranges_of(&["events"]));
     let objects = around_events.flat_map(|(all, events)| [(all.0, events.0), (events.1, all.1)]).collect();
-    for range in within(&query.ranges, objects).into_iter().filter(|_| query.with_marked) {
+    for range in within(&current, objects).into_iter().filter(|_| query.with_marked) {
         past.each_last_key(range, query.to, |kv| {
             if is_container(&kv.key) && kv.version > 1 && is_marked(layout, &kv).is_none() {
                 containers.insert(Bytes::copy_from_slice(&kv.key));
@@ -144,7 +176,7 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
         })
         .await?;
     }
-    find_controllers_by_name(past, query, &mut all).await?;
+    find_controllers_by_name(past, query, &current, &mut all).await?;
     // Most removals are of these resources, and can be classified by key without reading values.
     let is_known = |removal: &Removal| {
         layout.name(&removal.key).is_some_and(|name| match name.resource {
@@ -155,7 +187,7 @@ pub(super) async fn read(past: &impl HistoryReader, query: &Query<'_>) -> Result
     let (known, mut all): (Removals, Removals) = all.into_iter().partition(|(_, removal)| is_known(removal));
     for range in history::ranges_by_folder(all.keys().map(|(key, _)| key)) {
         for range in within(&query.ranges, vec![range]) {
-            read_writes(past, query, &runs, range.clone(), &mut all).await?;
+            read_writes(past, query, runs, range.clone(), &mut all).await?;
             read_values(past, query, range, &mut all).await?;
         }
     }
@@ -225,13 +257,14 @@ async fn tombstones(past: &impl HistoryReader, query: &Query<'_>, runs: &Runs) -
 async fn find_controllers_by_name(
     past: &impl HistoryReader,
     query: &Query<'_>,
+    ranges: &[Range],
     all: &mut Removals,
 ) -> Result<(), UndoError> {
     let controllers_by_name =
         |key: &Bytes| query.layout.name(key).map(|name| name.controllers_by_name()).unwrap_or_default();
     let mut unseen: BTreeSet<Bytes> = all.keys().flat_map(|(key, _)| controllers_by_name(key)).collect();
     all.keys().for_each(|(key, _)| _ = unseen.remove(key));
-    for (start, end) in within(&query.ranges, query.layout.ranges_of(CONTROLLERS)) {
+    for (start, end) in within(ranges, query.layout.ranges_of(CONTROLLERS)) {
         let mut wanted = unseen.range(start..end);
         let Some(first) = wanted.next() else { continue };
         let range = (first.clone(), after(wanted.next_back().unwrap_or(first)));

@@ -70,14 +70,53 @@ impl<'a> Etcd<'a> {
     }
 
     /// Whether a range lost keys within `reach` revisions up to `revision`. Only a few of them are compared.
-    pub async fn shrinks_before(&self, (start, end): &Range, revision: i64, reach: i64) -> Result<bool, UndoError> {
+    pub async fn shrinks_before(&self, range: &Range, revision: i64, reach: i64) -> Result<bool, UndoError> {
         let mut counts = Vec::new();
         for distance in [0, 1, 10, 100, 1000, 10_000].into_iter().filter(|it| *it <= reach && revision > self.oldest) {
-            let get = self.client.get(start.clone()).range_end(end.clone());
-            let get = get.revision((revision - distance).max(self.oldest)).count_only(true);
-            counts.push(get.await.map_err(UndoError::Read)?.count);
+            counts.push(self.count(range, (revision - distance).max(self.oldest)).await?);
         }
         Ok(!counts.iter().rev().is_sorted())
+    }
+
+    /// The revision before a run of removals from a range that ends at or shortly before `revision`. The run has no pause
+    /// of more than `pause` revisions, and no creation.
+    pub async fn before_removals(&self, range: &Range, revision: i64, pause: i64) -> Result<i64, UndoError> {
+        let (mut before, mut most) = (revision, self.count(range, revision).await?);
+        for earlier in (self.oldest..revision).rev() {
+            let count = self.count(range, earlier).await?;
+            if count > most {
+                (before, most) = (earlier, count);
+            } else if count < most || before - earlier >= pause {
+                break;
+            }
+        }
+        Ok(before)
+    }
+
+    async fn count(&self, (start, end): &Range, revision: i64) -> Result<i64, UndoError> {
+        let get = self.client.get(start.clone()).range_end(end.clone()).revision(revision).count_only(true);
+        Ok(get.await.map_err(UndoError::Read)?.count)
+    }
+
+    /// Finds the revision that deleted a key, which was created at `created`, and its last version. The key exists at the
+    /// start of `between`, and is gone at its end. `guess` is tried first.
+    pub async fn removal(
+        &self,
+        key: &Bytes,
+        created: i64,
+        between: std::ops::Range<i64>,
+        guess: i64,
+    ) -> Result<(i64, Option<KeyValue>), UndoError> {
+        let (mut alive, mut gone, mut last) = (between.start, between.end, None);
+        let mut guesses = [guess, guess - 1, guess + 1].into_iter();
+        while gone - alive > 1 {
+            let middle = guesses.find(|it| alive < *it && *it < gone).unwrap_or(i64::midpoint(alive, gone));
+            match self.get(key, middle).await?.filter(|kv| kv.create_revision == created) {
+                Some(kv) => (alive, last) = (middle, Some(kv)),
+                None => gone = middle,
+            }
+        }
+        Ok((gone, if last.is_some() { last } else { self.get(key, alive).await? }))
     }
 
     /// Finds the last revision at which the key of `kv` had not yet been deleted, and returns it with the key's value

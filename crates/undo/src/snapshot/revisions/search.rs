@@ -7,57 +7,120 @@ use bytes::Bytes;
 use dolmen_kubernetes::is_encrypted;
 use dolmen_proto::mvccpb::KeyValue;
 
+use super::Search;
 use super::etcd::Etcd;
-use super::{Search, watch};
+use super::watch::{MAX_WATCHED, STEP, Window};
 use crate::error::UndoError;
+use crate::find::finder::NEARBY_MILLIS;
 use crate::layout::deletion_cascades;
 use crate::object::Object;
 use crate::scope::Scope;
-use crate::source::log::{Content, Log};
+use crate::source::log::{Content, Log, Store};
 
 /// This many earlier writes of an encrypted object are read, to infer which of them began its deletion.
 const MAX_ENCRYPTED_WRITES: usize = 16;
 /// This many versions of a named key are read from before the watched revisions.
 const MAX_VERSIONS: usize = 100;
+/// Once the search has its answer, it watches the minute before that for related deletions, but stops at this many bytes.
+const CONTEXT_BYTES: i64 = 8 << 20;
 
-pub(super) async fn run(etcd: Etcd<'_>, scope: &Scope) -> Result<Search, UndoError> {
+/// What a search has to find.
+#[derive(Clone, Copy)]
+pub(super) enum Goal {
+    /// All changes, within the limits of the watch.
+    All,
+    /// The changes from this revision on.
+    Since(i64),
+    /// The deletions from this id on.
+    Deletions(i64),
+    /// The last deletion of each key, namespace or CRD that the scope names.
+    Named,
+}
+
+impl Goal {
+    /// The first revision that the watch has to deliver, if that is known yet.
+    fn first_revision(self, etcd: Etcd<'_>, scope: &Scope, log: &Log) -> Option<i64> {
+        match self {
+            Self::All => None,
+            // The watch cannot reach it, so it is left to single reads.
+            Self::Deletions(id) if id <= etcd.newest - MAX_WATCHED => Some(etcd.newest),
+            Self::Since(revision) | Self::Deletions(revision) => Some(revision.min(etcd.newest)),
+            Self::Named => named(scope).map(|key| log.last_deletion(&key)).min().flatten(),
+        }
+    }
+}
+
+fn named(scope: &Scope) -> impl Iterator<Item = Bytes> {
+    scope.single_keys().cloned().chain(scope.container_keys())
+}
+
+pub(super) async fn run(etcd: Etcd<'_>, scope: &Scope, goal: Goal) -> Result<Search, UndoError> {
     let layout = &scope.layout;
     let mut log = Log::default();
-    let watched = watch::newest(etcd, &scope.ranges, |kv| {
-        log.note_renewal(layout, kv);
-        log.add_event(layout, kv);
-    });
-    let searched_after = etcd.newest - watched.await?;
-    let mut reads = Reads { etcd, scope, log };
-    for key in scope.single_keys().cloned().chain(scope.container_keys()) {
+    let searched_after = watch(etcd, scope, goal, &mut log).await?;
+    let mut reads = Reads { etcd, scope, log: &mut log };
+    for key in named(scope) {
         reads.probe(&key, searched_after).await?;
     }
-    let is_needed = |key: &Bytes| {
-        scope.single_keys().any(|it| it == key) || layout.name(key).is_some_and(|name| deletion_cascades(&name))
-    };
-    let earlier = reads.log.begun_earlier().filter(|(key, _)| is_needed(key));
-    for (key, revision) in Vec::from_iter(earlier.map(|(key, revision)| (key.clone(), revision))) {
-        reads.add_mark(&key, revision.min(searched_after)).await?;
-    }
-    let is_prefix = scope.container_keys().is_empty() && !scope.is_release && scope.single_keys().next().is_none();
+    reads.add_earlier_marks(searched_after).await?;
+    let is_prefix = !scope.is_release && named(scope).next().is_none();
     Ok(Search {
         client: etcd.client.clone(),
         layout: layout.clone(),
         oldest: etcd.oldest,
         searched_after,
         is_cut_off: is_prefix && etcd.shrinks_before(&scope.ranges[0], searched_after, 10_000).await?,
-        log: reads.log,
+        log,
     })
 }
 
+/// Adds the newest revisions to a log until the goal is reached, and returns the revision before them.
+async fn watch(etcd: Etcd<'_>, scope: &Scope, goal: Goal, log: &mut Log) -> Result<i64, UndoError> {
+    let layout = &scope.layout;
+    let mut window = Window::new(etcd, &scope.ranges).await;
+    let mut bytes_of_answer = 0;
+    loop {
+        let add = |kv: &KeyValue| {
+            log.note_renewal(layout, kv);
+            log.add_event(layout, kv);
+        };
+        if !window.widen(add).await? {
+            return Ok(window.after);
+        }
+        // A deletion that is near the beginning of the window may have begun before it.
+        let Some(first) = goal.first_revision(etcd, scope, log).filter(|first| first - window.after >= STEP) else {
+            bytes_of_answer = window.bytes;
+            continue;
+        };
+        let past = log.reader(layout, Store::Etcd(etcd.client), etcd.oldest, window.after);
+        let has_context = past.time(first) - past.time(window.after + 1) > NEARBY_MILLIS;
+        if has_context || window.bytes - bytes_of_answer >= CONTEXT_BYTES {
+            return Ok(window.after);
+        }
+    }
+}
+
 /// Adds to a log what single reads show of the revisions before the watched ones.
-struct Reads<'a> {
-    etcd: Etcd<'a>,
-    scope: &'a Scope,
-    log: Log,
+pub(super) struct Reads<'a> {
+    pub etcd: Etcd<'a>,
+    pub scope: &'a Scope,
+    pub log: &'a mut Log,
 }
 
 impl Reads<'_> {
+    /// Adds the marks of the named keys, namespaces, CRDs and releases whose deletion may have begun up to a revision.
+    async fn add_earlier_marks(&mut self, searched_after: i64) -> Result<(), UndoError> {
+        let scope = self.scope;
+        let is_needed = |key: &Bytes| {
+            scope.single_keys().any(|it| it == key) || scope.layout.name(key).is_some_and(|it| deletion_cascades(&it))
+        };
+        let earlier = self.log.begun_earlier().filter(|(key, _)| is_needed(key));
+        for (key, revision) in Vec::from_iter(earlier.map(|(key, revision)| (key.clone(), revision))) {
+            self.add_mark(&key, revision.min(searched_after)).await?;
+        }
+        Ok(())
+    }
+
     /// Adds a key's versions at revision `end`, and searches backwards, in growing steps, for its last deletion before
     /// that. Misses a key whose lifetime was much shorter than the time since its deletion.
     async fn probe(&mut self, key: &Bytes, mut end: i64) -> Result<(), UndoError> {
@@ -91,7 +154,7 @@ impl Reads<'_> {
 
     /// For an object that was, or may have been, terminating at `revision`: adds its versions just before and after its
     /// `deletionTimestamp` was set.
-    async fn add_mark(&mut self, key: &Bytes, revision: i64) -> Result<(), UndoError> {
+    pub async fn add_mark(&mut self, key: &Bytes, revision: i64) -> Result<(), UndoError> {
         let layout = &self.scope.layout;
         let Some(kv) = self.etcd.get(key, revision.max(self.etcd.oldest)).await? else { return Ok(()) };
         if is_encrypted(&kv.value) {

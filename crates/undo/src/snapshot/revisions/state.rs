@@ -16,7 +16,7 @@ use crate::source::history::{self, Keys, Range};
 use crate::source::live::{self, Resources};
 
 /// A larger state is refused. A snapshot file, whose values stay on disk, has no limit.
-const MAX_BYTES: usize = 1 << 30;
+pub(super) const MAX_BYTES: usize = 1 << 30;
 
 /// The keys in scope at a revision. An object whose deletion had begun is read in its state before that, if etcd has it.
 ///

@@ -1,7 +1,8 @@
 //! Watches the newest revisions of a running etcd.
 //!
 //! For a watch from the past, etcd loads all later revisions of all keys into memory while it holds up writes, and does
-//! so again for each thousand that it sends. So the watch covers only the newest revisions.
+//! so again for each thousand that it sends. Nothing tells their size beforehand. So each watch begins only a small step
+//! before the previous one, until the bytes that they have delivered reach a limit.
 //!
 //! Nothing marks the end of the past events: older releases answer a progress request before they have sent them, and
 //! etcd may pause for any time. So a watch ends when it has delivered the last change that is known to exist.
@@ -18,61 +19,83 @@ use crate::error::UndoError;
 use crate::source::history::Range;
 use crate::source::live;
 
-/// The watch covers at most about this many bytes, and this many revisions.
-const WATCHED_BYTES: i64 = 128 << 20;
-const MAX_WATCHED: i64 = 10_000;
-/// In a database larger than [`WATCHED_BYTES`], the first watch covers this many revisions, and each further watch at
-/// most [`GROWTH`] times as many.
-const FIRST_WATCHED: i64 = 100;
-const GROWTH: i64 = 4;
-/// The number of revisions to watch if the user may not watch all keys, so that their size cannot be measured.
+/// No further step is taken once the watched revisions have this many bytes.
+const WATCHED_BYTES: i64 = 64 << 20;
+/// Nor once etcd has loaded this many bytes for all steps together.
+const LOADED_BYTES: i64 = 1 << 30;
+/// The number of revisions in a step. With etcd's default limit of 1.5 MiB for a write, they have at most 300 MiB.
+pub(super) const STEP: i64 = 200;
+/// The most revisions to watch.
+pub(super) const MAX_WATCHED: i64 = 10_000;
+/// The same if the user may not watch all keys, so that their size cannot be measured.
 const UNMEASURED_WATCHED: i64 = 1000;
 /// Each revision changes some key, unless a proxy hides a part of them. After this silence, reads find out whether more
 /// changes are to come.
 const SILENCE: Duration = Duration::from_secs(10);
-/// The search fails if the watch takes longer.
+/// The search fails if a step takes longer.
 const WATCH_LIMIT: Duration = Duration::from_secs(60);
 
-/// Visits the changes of as many of the newest revisions as the limits allow, in any order, and returns the number of
-/// these revisions. A user who may not read all keys gets those of `ranges`.
-pub(super) async fn newest(
-    etcd: Etcd<'_>,
-    ranges: &[Range],
-    mut visit: impl FnMut(&KeyValue),
-) -> Result<i64, UndoError> {
-    let Etcd { client, oldest, newest } = etcd;
-    let most = MAX_WATCHED.min(newest - oldest);
-    let watch_all = async {
+/// The newest revisions, as far as they have been watched.
+pub(super) struct Window<'a> {
+    etcd: Etcd<'a>,
+    /// What a user watches who may not read all keys.
+    ranges: &'a [Range],
+    is_denied: bool,
+    /// The database is so small that all revisions fit into one step.
+    is_small: bool,
+    /// The revisions after this one have been watched.
+    pub after: i64,
+    /// The size of their changes.
+    pub bytes: i64,
+    loaded_bytes: i64,
+}
+
+impl<'a> Window<'a> {
+    pub async fn new(etcd: Etcd<'a>, ranges: &'a [Range]) -> Self {
         // Some etcd releases report the database size only to root.
-        let is_small = client.status().await.is_ok_and(|status| status.db_size_in_use <= WATCHED_BYTES);
-        let mut watched = if is_small { most } else { FIRST_WATCHED.min(most) };
-        let all_keys = prefix_range(b"");
-        let Some(mut bytes) = watch(client, &all_keys, newest - watched, newest, &mut visit).await? else {
-            let watched = UNMEASURED_WATCHED.min(most);
-            for range in ranges {
-                let last = last_change(client, range, newest - watched, newest).await?;
-                watch(client, range, newest - watched, last, &mut visit).await?.ok_or_else(refused)?;
-            }
-            return Ok(watched);
-        };
-        while let Some(next) = widened(watched, bytes, most) {
-            bytes +=
-                watch(client, &all_keys, newest - next, newest - watched, &mut visit).await?.ok_or_else(refused)?;
-            watched = next;
+        let is_small = etcd.client.status().await.is_ok_and(|status| status.db_size_in_use <= WATCHED_BYTES);
+        Self { etcd, ranges, is_denied: false, is_small, after: etcd.newest, bytes: 0, loaded_bytes: 0 }
+    }
+
+    /// Visits the changes of the next older revisions. Returns false if the limits allow no further step.
+    pub async fn widen(&mut self, visit: impl FnMut(&KeyValue)) -> Result<bool, UndoError> {
+        if self.next_start() == self.after || self.bytes >= WATCHED_BYTES || self.loaded_bytes >= LOADED_BYTES {
+            return Ok(false);
         }
-        Ok(watched)
-    };
-    timeout(WATCH_LIMIT, watch_all).await.unwrap_or_else(|_| Err(UndoError::Read(Error::deadline())))
+        let step = timeout(WATCH_LIMIT, self.step(visit)).await;
+        self.bytes += step.unwrap_or_else(|_| Err(UndoError::Read(Error::deadline())))?;
+        self.loaded_bytes += self.bytes;
+        self.after = self.next_start();
+        Ok(true)
+    }
+
+    fn next_start(&self) -> i64 {
+        let most = if self.is_denied { UNMEASURED_WATCHED } else { MAX_WATCHED };
+        let step = if self.is_small { most } else { STEP };
+        (self.after - step).max(self.etcd.newest - most).max(self.etcd.oldest)
+    }
+
+    /// Returns the size of the changes in bytes.
+    async fn step(&mut self, mut visit: impl FnMut(&KeyValue)) -> Result<i64, UndoError> {
+        let client = self.etcd.client;
+        if !self.is_denied {
+            match watch(client, &prefix_range(b""), self.next_start(), self.after, &mut visit).await? {
+                Some(bytes) => return Ok(bytes),
+                None if self.after == self.etcd.newest => self.is_denied = true,
+                None => return Err(refused()),
+            }
+        }
+        let (start, mut bytes) = (self.next_start(), 0);
+        for range in self.ranges {
+            let last = last_change(client, range, start, self.after).await?;
+            bytes += watch(client, range, start, last, &mut visit).await?.ok_or_else(refused)?;
+        }
+        Ok(bytes)
+    }
 }
 
 fn refused() -> UndoError {
     UndoError::Read(Error::client("etcd refuses to watch these keys"))
-}
-
-/// The number of revisions to watch next, if the last `watched` ones have this size. `None`: no more.
-fn widened(watched: i64, bytes: i64, most: i64) -> Option<i64> {
-    let next = (watched * GROWTH).min(watched * WATCHED_BYTES / bytes.max(1)).min(most);
-    (next > watched && bytes <= WATCHED_BYTES / 2).then_some(next)
 }
 
 /// Visits the changes of a range from revision `after + 1` to `last`, which should have one. Returns their size in
@@ -132,18 +155,4 @@ async fn last_change(client: &Client, range: &Range, after: i64, last: i64) -> R
         }
     }
     Ok(written)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_watch_is_bounded_in_revisions_and_bytes() {
-        assert_eq!(widened(100, 1000, MAX_WATCHED), Some(400));
-        assert_eq!(widened(100, 64 << 20, MAX_WATCHED), Some(200));
-        assert_eq!(widened(100, 100 << 20, MAX_WATCHED), None);
-        assert_eq!(widened(6400, 1000, MAX_WATCHED), Some(MAX_WATCHED));
-        assert_eq!(widened(MAX_WATCHED, 1000, MAX_WATCHED), None);
-    }
 }

@@ -1,6 +1,7 @@
 //! A history in memory: a part of an archive, or that of a test.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
@@ -10,8 +11,10 @@ use dolmen_client::history::{Change, ChangesRequest, Gap, Moment};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::KeyRange;
 
-use super::HistoryReader;
+use super::{HistoryReader, Range};
 use crate::error::UndoError;
+use crate::layout::Layout;
+use crate::source::live::Resources;
 
 /// Changes in the order of their revisions.
 #[derive(Default)]
@@ -77,6 +80,21 @@ impl HistoryReader for Recorded {
         known.into_iter().for_each(visit);
         let gaps = thinned.into_iter().map(|kv| Gap { key: kv.key, ..Gap::default() }).collect();
         Ok((Moment { revision, time: 0 }, gaps))
+    }
+
+    async fn resources(&self, layout: &Layout, _: i64) -> Result<Option<Resources>, UndoError> {
+        let mut resources = Resources::default();
+        self.all().for_each(|(_, kv)| resources.add(layout, kv));
+        Ok(Some(resources))
+    }
+
+    async fn search_skipped(
+        &self,
+        range: Range,
+        revision: i64,
+        mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), UndoError> {
+        self.each_last_key(range, Some(super::revision(revision)), |kv| _ = visit(kv)).await
     }
 
     async fn each_filtered_change(
