@@ -1,7 +1,5 @@
 //! The keys that undo treats specially: those of Kubernetes, and its own records.
 
-pub(crate) mod detect;
-
 pub(super) use dolmen_kubernetes::resources::*;
 pub use dolmen_kubernetes::{DEFAULT_PREFIX, Layout, Name};
 

@@ -15,7 +15,7 @@
 //! | stage | files |
 //! |---|---|
 //! | run the stages in order | `apply/driver.rs` |
-//! | find the API servers' prefixes | `layout/detect.rs` |
+//! | find the API servers' prefixes | `request/detect.rs` |
 //! | read changes | Dolmen's: `source/history.rs`; etcd's, as a history: `source/log.rs` |
 //! | find the deletions (rules: `docs/internals/undo.md`) | `find/finder.rs`; changed keys: `find/edits.rs` |
 //! | choose among them, and select their keys | `find/choice.rs`, `plan/selection.rs` |

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dolmen_client::history::Moment;
+use dolmen_kubernetes::{Decoded, decode, is_encrypted, is_plain_object};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::hex;
 use sha2::{Digest, Sha256};
@@ -246,6 +247,19 @@ impl Plan {
             Warning::Missing(key) => self.layout.name(key).is_some_and(|name| name.is_container()),
             _ => matches!(warning, Warning::OwnerGone { .. } | Warning::NodeGone | Warning::Expires),
         })
+    }
+
+    /// Warns of the steps that write what an API server has stored, below no prefix of the plan's layout.
+    pub(super) fn warn_of_unrecognized_objects(&mut self) {
+        let is_stored_object = |value: &[u8]| {
+            let has_uid = || matches!(decode(value), Decoded::Object(it) if it["metadata"]["uid"].is_string());
+            is_encrypted(value) || is_plain_object(value) && has_uid()
+        };
+        let plain = self.steps.iter().filter(|(key, ..)| key.starts_with(b"/") && self.layout.name(key).is_none());
+        let objects = plain.filter(|(.., step)| matches!(step, Step::Put(value) if is_stored_object(value)));
+        for key in Vec::from_iter(objects.map(|(key, ..)| key.clone())) {
+            self.warn(Warning::Unchecked, &key);
+        }
     }
 
     /// Whether the plan writes Kubernetes objects as plain keys, because their prefix is not known.

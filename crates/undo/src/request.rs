@@ -1,11 +1,13 @@
 //! What an undo is asked to do.
 
+pub(crate) mod detect;
+
 use bytes::Bytes;
 use dolmen_admin::history::prefix_range;
 use dolmen_client::Client;
 
+use self::detect::Prefixes;
 use crate::error::UndoError;
-use crate::layout::detect::{self, Prefixes};
 use crate::layout::{DEFAULT_PREFIX, Layout, RUNS};
 use crate::scope::Scope;
 use crate::source::history::Range;

@@ -10,7 +10,6 @@ use crate::deletion::{Member, Members};
 use crate::layout::{CRDS, Layout, NAMESPACES, Name, is_record};
 use crate::origin::Origin;
 use crate::rows;
-use crate::source::history;
 
 /// The longest name of a namespace in Kubernetes.
 const MAX_FILTER: usize = 63;
@@ -92,11 +91,13 @@ impl Scope {
     /// The ranges in which to look for deletions, if the user may not read all keys. Related keys are only looked for
     /// among the objects of the scope's API server.
     pub(super) fn searched_by_tenant(&self) -> Vec<(Bytes, Bytes)> {
-        let objects = history::within(&self.readable, self.layout.ranges());
-        let is_inside = |(start, end): &(Bytes, Bytes)| {
-            objects.iter().any(|(first, last)| first <= start && start < last && end <= last && end[..] != [0])
+        let is_inside = |outer: &[(Bytes, Bytes)], (start, end): &(Bytes, Bytes)| {
+            let ends_by = |last: &Bytes| last[..] == [0] || start < last && end <= last && end[..] != [0];
+            outer.iter().any(|(first, last)| first <= start && ends_by(last))
         };
-        if self.ranges.iter().all(is_inside) { objects } else { self.ranges.clone() }
+        let mut objects = self.layout.ranges();
+        objects.retain(|range| is_inside(&self.readable, range));
+        if self.ranges.iter().all(|range| is_inside(&objects, range)) { objects } else { self.ranges.clone() }
     }
 
     /// The keys that the user has named one by one.

@@ -17,7 +17,7 @@ use crate::apply::verify::{self, Reversed};
 use crate::error::UndoError;
 use crate::find::ongoing::Ongoing;
 use crate::find::{choice, losses};
-use crate::layout::{NAMESPACES, detect};
+use crate::layout::NAMESPACES;
 use crate::object::Object;
 use crate::plan::Plan;
 use crate::proposal::missing;
@@ -130,7 +130,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         request.detect_prefix(&self.history).await?;
         let saved = self.check_origin(&request, saved).await;
         let mut proposal = self.wait_and_plan(request, saved).await?;
-        detect::warn_of_unrecognized(&mut proposal.plan);
+        proposal.plan.warn_of_unrecognized_objects();
         let Plan { layout, lost, .. } = &mut proposal.plan;
         losses::keep_missing(&self.history, layout, lost).await?;
         Ok(proposal)

@@ -1,7 +1,7 @@
 //! Finds the prefixes of the API servers in a store, and the keys that a tenant may read.
 //!
 //! Every API server keeps the Namespace `kube-system` below its prefix. The search reads single keys, and is bounded. If
-//! it misses a prefix, the plan [says so](warn_of_unrecognized).
+//! it misses a prefix, the plan has a warning.
 
 use std::collections::BTreeSet;
 
@@ -9,15 +9,13 @@ use bytes::Bytes;
 use dolmen_admin::browse::access::{Readable, user_name};
 use dolmen_admin::history::{after, prefix_range};
 use dolmen_client::{Client, Code, Error, pb};
-use dolmen_kubernetes::{Decoded, PREFIXES, decode, is_encrypted, is_plain_object};
+use dolmen_kubernetes::{Decoded, PREFIXES, decode};
 use dolmen_proto::mvccpb::KeyValue;
 
-use super::Layout;
+use super::Target;
 use crate::error::UndoError;
-use crate::plan::{Plan, Step};
-use crate::request::Target;
+use crate::layout::Layout;
 use crate::source::history::{self, Range};
-use crate::warning::Warning;
 
 /// The key of the Namespace `kube-system`, after an API server's prefix.
 const SYSTEM_NAMESPACE: &str = "/namespaces/kube-system";
@@ -157,18 +155,5 @@ fn first_allowed(response: Result<pb::RangeResponse, Error>) -> Result<Option<Ke
         Ok(response) => Ok(response.kvs.into_iter().next()),
         Err(error) if error.code() == Code::PermissionDenied => Ok(None),
         Err(error) => Err(UndoError::Read(error)),
-    }
-}
-
-/// Warns of the steps that write what an API server has stored, below no prefix of the plan's layout.
-pub(crate) fn warn_of_unrecognized(plan: &mut Plan) {
-    let is_stored_object = |value: &[u8]| {
-        let has_uid = || matches!(decode(value), Decoded::Object(it) if it["metadata"]["uid"].is_string());
-        is_encrypted(value) || is_plain_object(value) && has_uid()
-    };
-    let plain = plan.steps.iter().filter(|(key, ..)| key.starts_with(b"/") && plan.layout.name(key).is_none());
-    let objects = plain.filter(|(.., step)| matches!(step, Step::Put(value) if is_stored_object(value)));
-    for key in Vec::from_iter(objects.map(|(key, ..)| key.clone())) {
-        plan.warn(Warning::Unchecked, &key);
     }
 }
