@@ -20,6 +20,8 @@ use dolmen_wal::{Location, Metadata, Wal, WalError, WalOptions};
 
 use crate::build_dir::{BuildDir, PlaceError, check_target};
 use crate::files::{DiskError, IoContext};
+use crate::owner::NewOwner;
+use crate::report::{Report, Silent};
 
 /// A point in time in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,12 +83,13 @@ pub enum BranchError {
     Disk(#[from] DiskError),
 }
 
-/// Creates a branch on the real disk.
+/// Creates a branch on the real disk. What root creates in another user's directory belongs to that user.
 ///
 /// # Errors
 /// See [`BranchError`]; no branch is left behind.
-pub fn branch(options: &BranchOptions) -> Result<Branched, BranchError> {
-    branch_on(&(Arc::new(RealDisk) as Arc<dyn Disk>), options, WalOptions::default())
+pub fn branch(options: &BranchOptions, report: &mut dyn Report) -> Result<Branched, BranchError> {
+    let owners = NewOwner::find(&options.to, None);
+    branch_for(&(Arc::new(RealDisk) as Arc<dyn Disk>), options, WalOptions::default(), &owners, report)
 }
 
 /// As [`branch`] on any disk, with `wal` as the settings of the new log.
@@ -94,6 +97,16 @@ pub fn branch(options: &BranchOptions) -> Result<Branched, BranchError> {
 /// # Errors
 /// As [`branch`].
 pub fn branch_on(disk: &Arc<dyn Disk>, options: &BranchOptions, wal: WalOptions) -> Result<Branched, BranchError> {
+    branch_for(disk, options, wal, &[], &mut Silent)
+}
+
+fn branch_for(
+    disk: &Arc<dyn Disk>,
+    options: &BranchOptions,
+    wal: WalOptions,
+    owners: &[NewOwner],
+    report: &mut dyn Report,
+) -> Result<Branched, BranchError> {
     let layout = Layout::new(&options.to, None);
     check_target(&**disk, &layout)?;
     let store = Layout::new(&options.data_dir, None).store();
@@ -102,6 +115,7 @@ pub fn branch_on(disk: &Arc<dyn Disk>, options: &BranchOptions, wal: WalOptions)
     }
     let build_dir = BuildDir::begin(disk, layout)?;
     let branched = build(disk, &store, options, &build_dir.new, wal)?;
+    owners.iter().for_each(|owner| owner.apply(report));
     build_dir.finish()?;
     Ok(branched)
 }

@@ -1,7 +1,7 @@
 //! Access to a Dolmen member's store while no server is running.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use dolmen_env::{Disk, DiskLock};
@@ -31,41 +31,19 @@ pub enum MemberError {
 
 /// An open store; its lock keeps servers out until it is dropped.
 pub(crate) struct OfflineMember {
-    pub layout: Layout,
     pub machine: Machine,
-    _owner: KeepOwner,
     _lock: DiskLock,
 }
 
-/// When dropped, gives the files that root has created in a member's directories to the member's user.
-pub(crate) struct KeepOwner(pub Layout);
-
-impl Drop for KeepOwner {
-    fn drop(&mut self) {
-        for dir in [self.0.member.clone(), self.0.store()] {
-            // The work itself is done. If this fails, the member's next start names the file that it cannot open.
-            let _best_effort = dolmen_env::return_to_owner(&dir);
-        }
-    }
-}
-
 impl OfflineMember {
-    /// Locks and opens the store. `wal_dir` is `None` for the default below `data_dir`.
-    pub fn open(
-        disk: &Arc<dyn Disk>,
-        data_dir: &Path,
-        wal_dir: Option<&Path>,
-        config: Config,
-    ) -> Result<Self, MemberError> {
-        let layout = Layout::new(data_dir, wal_dir);
-        let lock = lock_member(&**disk, &layout)?;
+    /// Opens the store. `lock` is from [`lock_member`].
+    pub fn open(disk: &Arc<dyn Disk>, layout: &Layout, lock: DiskLock, config: Config) -> Result<Self, MemberError> {
         // A store that is created here would prevent the import of a database that is put back later.
         if dolmen_revlog::is_absent(&**disk, &layout.store()) {
-            return Err(MemberError::NoMember { dir: data_dir.to_owned() });
+            return Err(MemberError::NoMember { dir: parent_of(&layout.member).to_owned() });
         }
-        let owner = KeepOwner(layout.clone());
         let machine = Machine::open(disk.clone(), &layout.store(), config)?;
-        Ok(Self { layout, machine, _owner: owner, _lock: lock })
+        Ok(Self { machine, _lock: lock })
     }
 }
 

@@ -7,7 +7,8 @@ use dolmen_env::{BallastDisk, Disk, Mono, RealDisk};
 use dolmen_machine::Config;
 use dolmen_revlog::{Hint, Sizes};
 
-use crate::closed::{MemberError, OfflineMember};
+use crate::closed::{MemberError, OfflineMember, lock_member};
+use crate::owner::disk_of_member;
 
 /// Why a store was not defragmented. Its content is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -29,8 +30,8 @@ pub fn is_member(data_dir: &Path) -> bool {
 /// # Errors
 /// See [`DefragmentError`].
 pub fn defragment(data_dir: &Path) -> Result<(Sizes, Sizes), DefragmentError> {
-    let ballasts = dolmen_node::Layout::new(data_dir, None).ballasts();
-    let disk = BallastDisk::new(Arc::new(RealDisk), ballasts, dolmen_node::BALLAST_BYTES, Arc::new(()));
+    let layout = dolmen_node::Layout::new(data_dir, None);
+    let disk = BallastDisk::new(disk_of_member(&layout), layout.ballasts(), dolmen_node::BALLAST_BYTES, Arc::new(()));
     defragment_on(&(Arc::new(disk) as Arc<dyn Disk>), data_dir)
 }
 
@@ -42,7 +43,8 @@ pub fn defragment_on(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<(Sizes, Si
     let mut config = Config::default();
     config.log.history_bytes = u64::MAX;
     config.log.reclaim_bytes_per_second = u64::MAX;
-    let mut member = OfflineMember::open(disk, data_dir, None, config)?;
+    let layout = dolmen_node::Layout::new(data_dir, None);
+    let mut member = OfflineMember::open(disk, &layout, lock_member(&**disk, &layout)?, config)?;
     let log = member.machine.store_mut().log();
     let before = log.sizes();
     let (mut now, mut hint) = (Mono::default(), Hint::Reclaim);

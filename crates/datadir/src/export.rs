@@ -9,26 +9,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_env::{Disk, Mono, RealDisk};
-use dolmen_machine::{FatalError, Machine};
+use dolmen_env::{Disk, Mono};
+use dolmen_machine::{Config, FatalError, Machine};
 use dolmen_mvcc::RangeError;
 use dolmen_node::{Layout, StartError, alone};
 use dolmen_proto::raftpb::{Entry, SnapshotMetadata};
 use dolmen_proto::walpb;
-use dolmen_types::{Index, LogPosition, hex_id};
+use dolmen_types::{Index, hex_id};
 use dolmen_wal::{Location, Recovered, Wal, WalError, WalOptions};
 use serde_json::{Value, json};
 
 use crate::build_dir::{BuildDir, PlaceError, check_target};
-use crate::closed::{MemberError, OfflineMember};
+use crate::closed::{MemberError, OfflineMember, lock_member};
+use crate::conflict::Conflict;
 use crate::files::{DiskError, IoContext, Overlay, bucket, parent_of, write_db};
 use crate::import::append;
 use crate::migrate::{STORAGE_VERSION, Version};
 use crate::misplaced::{Misplaced, Misplacement, misplaced};
-use crate::owner::NewOwner;
+use crate::owner::{NewOwner, disk_of_member};
 use crate::replace::{self, Operation, ReplaceError, Replaced, Replacement};
 use crate::report::{Level, Report};
 use crate::snap;
+use crate::state::{MemberFiles, State, examine};
 
 /// Options of [`export`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +73,13 @@ pub enum ExportError {
     Incomplete { dir: PathBuf },
     #[error("{}. `dolmen doctor` and a start of the member print the command that repairs this", .0.problem())]
     Misplaced(Misplaced),
+    #[error("{}. `dolmen doctor` and a start of the member print the commands that keep one of the two", .0.problem())]
+    Conflict(Box<Conflict>),
+    #[error(
+        "{dir:?} has a rescue that takes effect only at its next start, and an export would lack it: start and stop the \
+         member once, and then export it"
+    )]
+    RescuePending { dir: PathBuf },
     #[error(
         "an interrupted {} of this member was finished first, so it has etcd's files now, and nothing more was done",
         .0.name()
@@ -98,7 +107,8 @@ pub enum ExportError {
 /// See [`ExportError`]; the member's files are unchanged.
 pub fn export(options: &ExportOptions, report: &mut dyn Report) -> Result<(), ExportError> {
     let owners = NewOwner::find(&options.to, None);
-    export_for(&(Arc::new(RealDisk) as Arc<dyn Disk>), options, WalOptions::default(), &owners, report)
+    let disk = disk_of_member(&Layout::new(&options.data_dir, options.wal_dir.as_deref()));
+    export_for(&disk, options, WalOptions::default(), &owners, report)
 }
 
 /// As [`export`] on any disk, with `wal` as the settings of the new log.
@@ -141,8 +151,7 @@ fn export_for(
 /// # Errors
 /// See [`ExportError`]. Unless the disk fails, the member's files are unchanged.
 pub fn export_in_place(options: &InPlaceOptions, report: &mut dyn Report) -> Result<Replaced, ExportError> {
-    let owners = NewOwner::of_replacement(&options.layout);
-    replace_by_export(&(Arc::new(RealDisk) as Arc<dyn Disk>), options, WalOptions::default(), &owners, report)
+    export_in_place_on(&disk_of_member(&options.layout), options, WalOptions::default(), report)
 }
 
 /// As [`export_in_place`] on any disk, with `wal` as the settings of the new log.
@@ -153,16 +162,6 @@ pub fn export_in_place_on(
     disk: &Arc<dyn Disk>,
     options: &InPlaceOptions,
     wal: WalOptions,
-    report: &mut dyn Report,
-) -> Result<Replaced, ExportError> {
-    replace_by_export(disk, options, wal, &[], report)
-}
-
-fn replace_by_export(
-    disk: &Arc<dyn Disk>,
-    options: &InPlaceOptions,
-    wal: WalOptions,
-    owners: &[NewOwner],
     report: &mut dyn Report,
 ) -> Result<Replaced, ExportError> {
     let layout = &options.layout;
@@ -177,7 +176,6 @@ fn replace_by_export(
     replace::check_log_space(&**disk, layout, source.unapplied().iter().map(|entry| entry.data.len()))?;
     let replacement = Replacement::begin(disk, layout, Operation::Export)?;
     source.write(disk, &replacement.new, wal, report)?;
-    owners.iter().for_each(|owner| owner.apply(report));
     let replaced = replacement.commit()?;
     report.log(Level::Info, "exported to an etcd data directory", &fields);
     Ok(replaced)
@@ -217,30 +215,63 @@ fn parse_target(version: Option<&str>) -> Result<Option<Version>, ExportError> {
 /// Number of entries that are applied before the state machine commits them as one batch.
 const APPLY_BATCH: usize = 1000;
 
-/// Reads a member's log from a snapshot record at or before the store's position. Also returns whether the end of the
-/// log is missing.
-pub(crate) fn read_log(disk: &dyn Disk, member: &OfflineMember) -> Result<(Recovered, bool), ExportError> {
-    // The member's own log has writes that the visible one lacks, and it is not lost.
-    if let Some(found) = misplaced(disk, &member.layout).filter(|found| found.kind == Misplacement::Covered) {
-        return Err(ExportError::Misplaced(found));
+/// A stopped member with its log.
+pub(crate) struct WithLog {
+    pub member: OfflineMember,
+    /// From a snapshot record at or before the store's position.
+    pub log: Recovered,
+    /// Whether the end of the log is missing.
+    pub is_incomplete: bool,
+}
+
+/// Locks a member and reads its log. The store is opened only if both can be used, so a refusal changes nothing.
+pub(crate) fn open_with_log(disk: &Arc<dyn Disk>, layout: &Layout, config: Config) -> Result<WithLog, ExportError> {
+    let lock = lock_member(&**disk, layout)?;
+    let missing_data = |error| ExportError::MissingData(Box::new(error));
+    let fault = match examine(&**disk, layout, false)? {
+        State::Member(MemberFiles { fault, .. }) => fault,
+        // The log has the writes of that etcd.
+        State::Conflict(conflict) if conflict.has_run_here() => dolmen_node::check(&**disk, layout, false).err(),
+        State::Conflict(conflict) => return Err(ExportError::Conflict(conflict)),
+        // The member's own log has writes that the visible one lacks, and it is not lost.
+        State::Covered(found) => return Err(ExportError::Misplaced(found)),
+        State::Empty | State::Etcd | State::CutOff { .. } => {
+            return Err(MemberError::NoMember { dir: parent_of(&layout.member).to_owned() }.into());
+        }
+        State::Replacing | State::LogElsewhere | State::DataElsewhere | State::Ready | State::TwoMembers => {
+            return Err(MemberError::Converting { dir: parent_of(&layout.member).to_owned() }.into());
+        }
+    };
+    if dolmen_revlog::is_absent(&**disk, &layout.store()) {
+        return Err(MemberError::NoMember { dir: parent_of(&layout.member).to_owned() }.into());
     }
-    let (dir, applied) = (&member.layout.wal, member.machine.applied());
-    let mut log = Wal::read_ignoring_slots(disk, dir, applied)?.ok_or(ExportError::MissingLog { applied })?;
+    let is_incomplete = match fault {
+        // Reading the log tells why it is missing.
+        None | Some(StartError::MissingLog { .. }) => false,
+        Some(StartError::Disagree { .. }) => true,
+        Some(fault) if fault.is_incomplete_log() => true,
+        Some(StartError::Wal(error)) => return Err(error.into()),
+        Some(StartError::Machine(error)) => return Err(MemberError::Open(error).into()),
+        Some(fault) => return Err(missing_data(fault)),
+    };
+    let applied = dolmen_node::stored(&**disk, layout).map_err(missing_data)?.position.index;
+    let mut log =
+        Wal::read_ignoring_slots(&**disk, &layout.wal, applied)?.ok_or(ExportError::MissingLog { applied })?;
     if applied == Index::ZERO {
-        dolmen_node::check_empty_store(disk, &member.layout, &log.snapshots)
-            .map_err(|error| ExportError::MissingData(Box::new(error)))?;
+        dolmen_node::check_empty_store(&**disk, layout, &log.snapshots).map_err(missing_data)?;
     }
-    let position = LogPosition { index: applied, term: member.machine.applied_term() };
-    let mut in_log = log.snapshots.iter().map(walpb::Snapshot::position).chain(log.entries.iter().map(Entry::position));
-    let is_older = member.machine.store().log_ref().is_index_from_batch() && !in_log.any(|found| found == position);
     // The store was copied after the log, and holds more.
     if log.entries.last().is_some_and(|last| last.position().index < applied) {
         log.entries.clear();
     }
     // An interrupted rescue has already removed the WAL's slot files, which are the evidence that its end is missing.
-    let is_accepted = alone::has_accepted_incomplete_log(disk, &member.layout);
-    let is_accepted = is_accepted.map_err(|error| ExportError::Marker(Box::new(error)))?;
-    Ok((log, Wal::is_incomplete(disk, member.layout.log())? || is_accepted || is_older))
+    let is_accepted = alone::has_accepted_incomplete_log(&**disk, layout).map_err(of_marker)?;
+    let member = OfflineMember::open(disk, layout, lock, config)?;
+    Ok(WithLog { member, log, is_incomplete: is_incomplete || is_accepted })
+}
+
+fn of_marker(error: StartError) -> ExportError {
+    ExportError::Marker(Box::new(error))
 }
 
 /// Applies the entries that the store lacks, up to index `last`. The changes stay in memory, because the store's disk
@@ -279,14 +310,21 @@ impl Source {
         target: Option<Version>,
         report: &mut dyn Report,
     ) -> Result<Self, ExportError> {
-        let mut member = OfflineMember::open(disk, data_dir, wal_dir, dolmen_machine::Config::default())?;
-        let (recovered, is_incomplete) = read_log(&**disk, &member)?;
+        let layout = Layout::new(data_dir, wal_dir);
+        let WithLog { mut member, log: recovered, is_incomplete } = open_with_log(disk, &layout, Config::default())?;
         apply(&mut member.machine, &recovered.entries, Index::new(recovered.hard_state.commit))?;
         let membership = member.machine.membership();
+        let has_others = membership.members.len() > 1;
+        if is_incomplete && has_others {
+            return Err(ExportError::Incomplete { dir: data_dir.to_owned() });
+        }
+        // That start removes the other members, and raises the revision.
+        if alone::is_forced_at_next_start(&**disk, &layout).map_err(of_marker)?
+            && (has_others || alone::pending_jump(&**disk, &layout).map_err(of_marker)?.is_some())
+        {
+            return Err(ExportError::RescuePending { dir: data_dir.to_owned() });
+        }
         if is_incomplete {
-            if membership.members.len() > 1 {
-                return Err(ExportError::Incomplete { dir: data_dir.to_owned() });
-            }
             let warning =
                 "the end of the log is missing, as in a copy of a running member; exporting without those writes";
             report.log(Level::Warn, warning, &[]);

@@ -12,8 +12,7 @@ use dolmen_types::{Index, LogPosition, MemberId};
 use dolmen_wal::Wal;
 use prost::Message as _;
 
-use crate::closed::OfflineMember;
-use crate::export::{ExportError, apply, read_log};
+use crate::export::{ExportError, WithLog, apply, open_with_log};
 use crate::files::{IoContext, rename, write_db};
 use crate::misplaced::has_attached_disk;
 use crate::replace::{self, Operation, ReplaceError, Replacement};
@@ -35,8 +34,8 @@ pub struct StoredPeers {
 /// # Errors
 /// The member is running, or its store or log cannot be read.
 pub fn stored_peers(disk: &Arc<dyn Disk>, data_dir: &Path, config: Config) -> Result<StoredPeers, ExportError> {
-    let member = OfflineMember::open(disk, data_dir, None, config)?;
-    let ((log, _is_incomplete), applied) = (read_log(&**disk, &member)?, member.machine.position());
+    let WithLog { member, log, .. } = open_with_log(disk, &Layout::new(data_dir, None), config)?;
+    let applied = member.machine.position();
     let unapplied = || log.entries.iter().filter(|entry| entry.position().index > applied.index);
     let logged = unapplied()
         .filter(|entry| entry.r#type == EntryType::EntryConfChange as i32)
@@ -72,9 +71,8 @@ pub fn fork(
     to: &RestoreOptions,
     report: &mut dyn Report,
 ) -> Result<(), ForkError> {
-    let mut member = OfflineMember::open(disk, data_dir, None, config).map_err(ExportError::from)?;
     // A copy of a running member may lack the end of its log. That is safe: lost votes do not matter under new ids.
-    let (log, _is_incomplete) = read_log(&**disk, &member)?;
+    let WithLog { mut member, log, .. } = open_with_log(disk, &Layout::new(data_dir, None), config)?;
     apply(&mut member.machine, &log.entries, Index::new(u64::MAX))?;
     let source = member.machine.snapshot_source().map_err(ExportError::from)?;
     let staged = Target::on(disk.clone(), to).stage_database(report, |options, report| {

@@ -1,4 +1,4 @@
-//! Converts an etcd data directory into a Dolmen member's when the member starts.
+//! Prepares a directory for a start: refuses it, or converts it if it is etcd's. [`crate::examine`] decides which.
 //!
 //! etcd's files are locked and only read, while store and log are built beside them. Then [`crate::replace`] exchanges
 //! the two, and keeps etcd's files unchanged in `member.etcd`. If the process is killed before that has begun, the next
@@ -12,7 +12,7 @@ use dolmen_bolt::Source;
 use dolmen_env::{Disk, DiskLock};
 use dolmen_machine::MembersError;
 use dolmen_mvcc::{OpenError, RestoreError, Store};
-use dolmen_node::Layout;
+use dolmen_node::{Layout, StartError, alone};
 use dolmen_proto::raftpb::{Entry, HardState};
 use dolmen_proto::walpb;
 use dolmen_revlog::{Log, Options};
@@ -20,15 +20,17 @@ use dolmen_types::{Index, NEVER_COMPACTED, Term, error_chain, hex_id};
 use dolmen_wal::{Location, Metadata, Wal, WalError, WalOptions};
 use serde_json::json;
 
+use crate::conflict::Conflict;
 use crate::copies::{Imported, remove_imported};
-use crate::files::{DiskError, IoContext};
+use crate::files::{DiskError, IoContext, rename};
 use crate::found::{self, EtcdMember};
 use crate::migrate::Version;
+use crate::misplaced::Misplaced;
 use crate::ready::{self, ReadyPaths};
 use crate::replace::{self, Operation, ReplaceError, Replaced, Replacement};
 use crate::report::{Level, Report};
-use crate::vacant::has_member;
-use crate::{build_dir, restored, stray};
+use crate::state::{MemberFiles, State, examine};
+use crate::{build_dir, restored};
 
 /// Options of [`import`].
 #[derive(Clone, Debug)]
@@ -40,18 +42,39 @@ pub struct ImportOptions {
     pub drops_v2: bool,
     /// Deletes etcd's files afterwards if they are the unused result of a restore, and the new store equals them.
     pub removes_restored: bool,
+    /// The member runs with `--unsafe-no-fsync`.
+    pub is_unsynced: bool,
+    /// The member starts with `--force-new-cluster`.
+    pub forces_new_cluster: bool,
+    /// The files may be a copy of a running member's, from which the caller makes a new cluster.
+    pub may_be_copy: bool,
 }
 
 impl ImportOptions {
     /// Default settings for a member's files.
     pub fn new(layout: Layout) -> Self {
-        Self { layout, wal: WalOptions::default(), store: Options::default(), drops_v2: false, removes_restored: false }
+        Self {
+            layout,
+            wal: WalOptions::default(),
+            store: Options::default(),
+            drops_v2: false,
+            removes_restored: false,
+            is_unsynced: false,
+            forces_new_cluster: false,
+            may_be_copy: false,
+        }
     }
 }
 
-/// Why an etcd directory was not imported. Nothing in it was changed.
+/// Why a directory is refused, or was not imported. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
+    #[error(transparent)]
+    Member(Box<StartError>),
+    #[error("{}", .0.problem())]
+    Conflict(Box<Conflict>),
+    #[error("{}", .0.problem())]
+    Covered(Misplaced),
     #[error("{} is in use by an etcd process: stop it first", path.display())]
     Locked { path: PathBuf },
     #[error("reading etcd's log; if the WAL is in a separate directory, pass --wal-dir")]
@@ -131,58 +154,80 @@ pub enum ImportError {
     Disk(#[from] DiskError),
 }
 
-/// Whether `member` has the data of an etcd.
-fn has_etcd_files(disk: &dyn Disk, layout: &Layout) -> Result<bool, DiskError> {
-    let db = layout.snap().join("db");
-    // If both exist, etcd was started on a Dolmen member's directory; a later startup check rejects that.
-    Ok(disk.exists(&db).doing("stat", &db)? && dolmen_revlog::is_absent(disk, &layout.store()))
+impl From<StartError> for ImportError {
+    fn from(error: StartError) -> Self {
+        Self::Member(Box::new(error))
+    }
 }
 
-/// Imports an etcd data directory if there is one; `None` when there is nothing to do. Call this before anything else
-/// accesses the member's directory.
+/// Refuses a directory that a member must not start on, and imports etcd's files if it has those; `None` if it has not.
+/// Call this before anything else accesses the member's directory.
 ///
 /// # Errors
-/// See [`ImportError`].
+/// See [`ImportError`]. No file has changed, unless a committed replacement was finished first, or the disk fails.
 pub fn import(
     disk: &Arc<dyn Disk>,
     options: &ImportOptions,
     report: &mut dyn Report,
 ) -> Result<Option<Imported>, ImportError> {
     let layout = &options.layout;
-    let paths = ReadyPaths::new(layout);
-    let exists = |path: &Path| disk.exists(path).doing("stat", path);
-    if let Some(part) = build_dir::unfinished(&**disk, layout).into_iter().next() {
-        if !has_member(&**disk, layout).doing("read", &layout.member)? {
-            // Without this error, the server would start empty although someone has begun to restore a snapshot.
-            return Err(ImportError::CutOff { dir: paths.data_dir, part });
-        }
-        // What a command of root has left does not keep the member from starting.
-        let _best_effort = build_dir::remove_unfinished(&**disk, layout);
-    }
-    if !exists(&paths.data_dir)? {
-        return Ok(None);
-    }
-    if exists(&paths.ready)? {
-        if !exists(&paths.member)? {
-            return Ok(log_imported(ready::install(&**disk, layout)?, report));
-        }
-        // Discard the earlier import: etcd may have run and changed its files since then.
-        if !has_etcd_files(&**disk, layout)? || !ready::remove_unused_import(&**disk, &paths.ready)? {
-            return Err(ImportError::Both { ready: paths.ready, member: paths.member });
-        }
-    }
-    ready::remove_unused_import(&**disk, &paths.importing)?;
-    let resumed = replace::resume(&**disk, layout)?.filter(|replaced| replaced.operation == Operation::Import);
     let db = layout.snap().join("db");
-    if has_etcd_files(&**disk, layout)? {
-        let _lock = lock(&**disk, &db)?;
-        return convert(disk, options, report);
+    // The files of a running server would change while they are read. These locks create no file.
+    let is_there = |path: &Path| disk.exists(path).unwrap_or(false);
+    let own_lock = is_there(&layout.member.join("LOCK")).then(|| dolmen_node::lock(&**disk, layout)).transpose()?;
+    let etcd_lock = is_there(&db).then(|| lock(&**disk, &db)).transpose()?;
+    let state = examine(&**disk, layout, options.is_unsynced)?;
+    drop(own_lock);
+
+    let ReadyPaths { data_dir, member, ready, .. } = ReadyPaths::new(layout);
+    let wal = layout.wal.clone();
+    match state {
+        State::Covered(found) => Err(ImportError::Covered(found)),
+        State::Conflict(conflict) => Err(ImportError::Conflict(conflict)),
+        // Otherwise the server would start empty, although someone has begun to restore a snapshot.
+        State::CutOff { part } => Err(ImportError::CutOff { dir: data_dir, part }),
+        State::TwoMembers => Err(ImportError::Both { ready, member }),
+        State::LogElsewhere => Err(ReplaceError::LogElsewhere { wal, work: member.join(replace::WORK_DIR) }.into()),
+        State::DataElsewhere => Err(ReplaceError::DataElsewhere { wal, member }.into()),
+        State::Ready | State::Replacing => {
+            drop(etcd_lock);
+            let copy = match state {
+                State::Ready => Some(ready::install(&**disk, layout)?),
+                _ => replace::resume(&**disk, layout)?.filter(|it| it.operation == Operation::Import).map(|it| it.copy),
+            };
+            let finished = copy.and_then(|copy| log_imported(copy, report));
+            Ok(import(disk, options, report)?.or(finished))
+        }
+        State::Empty => remove_leftovers(&**disk, layout).map(|()| None),
+        State::Etcd => convert(disk, options, report),
+        State::Member(MemberFiles { fault, has_unused_database }) => {
+            if let Some(fault) = fault {
+                let accepts_loss =
+                    options.may_be_copy || alone::accepts_loss(&**disk, layout, options.forces_new_cluster)?;
+                if !(accepts_loss && fault.is_incomplete_log()) {
+                    return Err(fault.into());
+                }
+            }
+            remove_leftovers(&**disk, layout)?;
+            if has_unused_database {
+                let unused = db.with_file_name("db.unused");
+                rename(&**disk, &db, &unused)?;
+                let text =
+                    "etcd was started on this member's data and never served clients; its database was moved aside";
+                report.log(Level::Warn, text, &[("path", json!(unused.display().to_string()))]);
+            }
+            Ok(None)
+        }
     }
-    if exists(&db)? {
-        let _lock = lock(&**disk, &db)?;
-        stray::move_aside_if_unused(disk, layout, &db, report)?;
-    }
-    Ok(resumed.and_then(|resumed| log_imported(resumed.copy, report)))
+}
+
+/// Removes what operations have left that were interrupted before their commit.
+fn remove_leftovers(disk: &dyn Disk, layout: &Layout) -> Result<(), ImportError> {
+    // What a command of root has left does not keep the member from starting.
+    let _best_effort = build_dir::remove_unfinished(disk, layout);
+    ready::remove_unused_imports(disk, layout)?;
+    replace::resume(disk, layout)?;
+    Ok(())
 }
 
 /// Replaces etcd's files, whose lock the caller holds.
@@ -200,6 +245,7 @@ fn convert(
         }
         report.log(Level::Warn, "leaving out the v2 keys", &[("keys", json!(count)), ("first", json!(first))]);
     }
+    remove_leftovers(&**disk, layout)?;
     let fields = [
         ("member-dir", json!(layout.member.display().to_string())),
         ("storage-version", json!(found.version.to_string())),

@@ -10,7 +10,8 @@
 //!
 //! * [`Target::stage`]: builds the member of a new cluster from a [`SnapshotFile`] or a repository, in etcd's files or in
 //!   Dolmen's. [`restore`] does so as `etcdutl snapshot restore`.
-//! * [`import`]: converts an etcd data directory for Dolmen at startup, and moves etcd's files aside.
+//! * [`examine`]: says what a directory is, as a [`State`], without changing it.
+//! * [`import`]: acts on that at startup. It refuses the directory, or converts etcd's files and moves them aside.
 //! * [`export`]: converts a Dolmen member's directory into one that etcd can start from; [`export_in_place`] puts that
 //!   in the member's place.
 //! * [`revert`]: puts the files back that an import has moved aside.
@@ -38,6 +39,7 @@ mod bootstrap;
 mod branch;
 mod build_dir;
 mod closed;
+mod conflict;
 mod copies;
 mod counters;
 mod defragment;
@@ -61,6 +63,7 @@ mod revert;
 mod snap;
 mod snapshot_file;
 mod stage;
+mod state;
 mod stray;
 mod vacant;
 
@@ -68,6 +71,7 @@ pub use bootstrap::BootstrapError;
 pub use branch::{BranchError, BranchOptions, Branched, Moment, branch, branch_on, new_token};
 pub use build_dir::{PlaceError, check_target, remove_unfinished};
 pub use closed::MemberError;
+pub use conflict::Conflict;
 pub use copies::{Imported, imported_copies, remove_imported};
 pub use counters::Counters;
 pub use defragment::{DefragmentError, defragment, defragment_on, is_member};
@@ -79,6 +83,7 @@ pub use fork::{ForkError, StoredPeers, fork, install_fork, stored_peers};
 pub use import::{ImportError, ImportOptions, import};
 pub use migrate::{MigrateError, MigrateOptions, Version, migrate, migrate_on};
 pub use misplaced::{Misplaced, Misplacement, former_mount_point, has_attached_disk, misplaced};
+pub use owner::disk_of_member;
 pub use removed::{remove_unused_files, set_aside};
 pub use replace::{Operation, ReplaceError, Replaced};
 pub use report::{Level, Report, Silent};
@@ -87,4 +92,5 @@ pub use restore::{RestoreError, RestoreOptions, ids_of, restore, restore_on, res
 pub use revert::{EtcdCopy, RevertError, RevertOptions, revert, revert_on};
 pub use snapshot_file::SnapshotFile;
 pub use stage::{BuildStore, Format, RestoreSource, Staged, Target};
+pub use state::{MemberFiles, State, examine};
 pub use vacant::has_member;

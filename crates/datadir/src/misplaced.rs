@@ -3,6 +3,9 @@
 //! Those releases renamed `member` to `member.etcd`. A mount at `member/wal` moved with it, as did a link there or at
 //! `member`, and the new files went to the disk of the data directory. After a reboot, the mount is back at `member/wal`,
 //! where etcd's old log covers the member's own.
+//!
+//! An operator can give a copy the same shape after a sound migration, by emptying it or by moving it to another disk. So
+//! a link or an empty folder counts only if it is older than the migration, or if the log in use was written by etcd.
 
 use std::path::{Path, PathBuf};
 
@@ -62,14 +65,26 @@ pub fn former_mount_point(disk: &dyn Disk, layout: &Layout) -> Option<PathBuf> {
         return None;
     }
     let copies = Program::Etcd.copies_in(disk, parent_of(&layout.member)).ok()?;
-    let mut old_logs = copies.iter().map(|copy| copy.join("wal"));
-    old_logs.find(|dir| is_plain(dir) && disk.read_dir(dir).is_ok_and(|names| names.is_empty()))
+    copies.iter().find_map(|copy| {
+        let dir = copy.join("wal");
+        let is_empty = is_plain(&dir) && disk.read_dir(&dir).is_ok_and(|names| names.is_empty());
+        (is_empty && predates_migration(disk, layout, copy, &dir)).then_some(dir)
+    })
+}
+
+/// Whether a link or folder has not changed since etcd ran: it is older than etcd's last write, and than the store.
+fn predates_migration(disk: &dyn Disk, layout: &Layout, copy: &Path, path: &Path) -> bool {
+    let last_write = disk.times(&copy.join("snap/db")).ok().map(|times| times.modified);
+    let import = disk.times(&layout.store()).ok().and_then(|times| times.created);
+    let migration = last_write.into_iter().chain(import).min();
+    disk.times(path).is_ok_and(|times| migration.is_some_and(|migration| times.modified < migration))
 }
 
 fn examine(disk: &dyn Disk, layout: &Layout, copy: &Path) -> Option<Misplacement> {
     let attachment = |path: &Path| disk.attachment(path).ok();
+    let is_old = |path: &Path| predates_migration(disk, layout, copy, path);
     if attachment(copy)? == Attachment::Link && attachment(&layout.member)? == Attachment::Plain {
-        return Some(Misplacement::MemberLinkMoved);
+        return is_old(copy).then_some(Misplacement::MemberLinkMoved);
     }
     if has_separate_log(layout) {
         return None;
@@ -78,9 +93,11 @@ fn examine(disk: &dyn Disk, layout: &Layout, copy: &Path) -> Option<Misplacement
     let has_log = |dir: &Path| Wal::exists(disk, dir).ok();
     match (attachment(&old_log)?, attachment(&layout.wal)?) {
         (Attachment::Mount, Attachment::Plain) => Some(Misplacement::MountMoved),
-        (Attachment::Link, Attachment::Plain) => Some(Misplacement::LogLinkMoved),
+        (Attachment::Link, Attachment::Plain) if is_old(&old_log) => Some(Misplacement::LogLinkMoved),
         // A copy has etcd's log, unless this is only the place where that was mounted.
-        (Attachment::Plain, Attachment::Mount) if !has_log(&old_log)? => {
+        (Attachment::Plain, Attachment::Mount)
+            if !has_log(&old_log)? && (is_old(&old_log) || Wal::is_begun_by_etcd(disk, &layout.wal).ok()?) =>
+        {
             // A start rewrites the slots for the log that it has opened.
             let is_unused = !has_log(&layout.wal)? || Wal::is_incomplete(disk, layout.log()).ok()?;
             Some(if is_unused { Misplacement::Covered } else { Misplacement::RanOnOldLog })

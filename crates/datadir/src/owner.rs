@@ -4,8 +4,10 @@ use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use dolmen_env::{Disk as _, RealDisk};
+use dolmen_env::{Disk, OwnerKeepingDisk, RealDisk};
+use dolmen_node::Layout;
 use rustix::fs::{self, FileType, Gid, Mode, OFlags, Stat, Uid};
 use rustix::io::{Errno, Result};
 
@@ -16,6 +18,11 @@ use crate::report::{Level, Report};
 /// Lower user ids belong to system accounts. A regular user does not become the owner merely because root writes into
 /// their home directory.
 const FIRST_REGULAR_UID: u32 = 1000;
+
+/// The real disk, on which what root creates in the directories of this member belongs to their owner.
+pub fn disk_of_member(layout: &Layout) -> Arc<dyn Disk> {
+    Arc::new(OwnerKeepingDisk::new(&RealDisk, parent_of(&layout.member), &layout.wal))
+}
 
 /// A directory that is about to be written, and who is to own it.
 pub(crate) struct NewOwner {
@@ -37,20 +44,12 @@ impl NewOwner {
         let data = written.iter().filter_map(|dir| Self::new(dir, owner.as_ref()?));
         let log = wal_dir.and_then(|dir| Self::new(dir, &owner_of(dir).or(owner)?));
         // What a link leads to keeps its own owner.
-        let layout = dolmen_node::Layout::new(data_dir, wal_dir);
+        let layout = Layout::new(data_dir, wal_dir);
         let linked = [layout.member, layout.wal].into_iter().filter(|dir| dir.is_symlink()).filter_map(|link| {
             let dir = link.canonicalize().ok()?;
             Self::new(&dir, &owner_of(&dir)?)
         });
         data.chain(log).chain(linked).filter(|_| rustix::process::geteuid().is_root()).collect()
-    }
-
-    /// The owners for the folders of a [replacement](crate::replace): those of the directories that they are in. Empty
-    /// unless this process runs as root.
-    pub(crate) fn of_replacement(layout: &dolmen_node::Layout) -> Vec<Self> {
-        let of_parent = |dir: &PathBuf| Self::new(dir, &owner_of(parent_of(dir))?);
-        let owners = crate::replace::work_dirs(layout);
-        owners.iter().filter_map(of_parent).filter(|_| rustix::process::geteuid().is_root()).collect()
     }
 
     fn new(path: &Path, owner: &Stat) -> Option<Self> {

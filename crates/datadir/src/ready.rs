@@ -40,15 +40,22 @@ impl ReadyPaths {
     }
 }
 
-/// Removes `dir` if it has only what an import builds: a member that has ever started has a lock file too, and an etcd has
-/// `snap`. Returns whether it is gone.
-pub(crate) fn remove_unused_import(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
+/// Whether `dir` has only what an import builds: a member that has ever started has a lock file too, and an etcd has
+/// `snap`.
+pub(crate) fn is_unused_import(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
     const BUILT: [&str; 4] = ["store", "wal", "acked-0", "acked-1"];
-    let is_unused = names_in(disk, dir)?.iter().all(|name| BUILT.contains(&name.as_str()));
-    if is_unused {
-        remove_dir(disk, dir)?;
+    Ok(names_in(disk, dir)?.iter().all(|name| BUILT.contains(&name.as_str())))
+}
+
+/// Removes the imports of those releases that were never used.
+pub(crate) fn remove_unused_imports(disk: &dyn Disk, layout: &Layout) -> Result<(), DiskError> {
+    let ReadyPaths { ready, importing, .. } = ReadyPaths::new(layout);
+    for dir in [ready, importing] {
+        if is_unused_import(disk, &dir)? {
+            remove_dir(disk, &dir)?;
+        }
     }
-    Ok(is_unused)
+    Ok(())
 }
 
 /// Moves the member into place. Returns the folders with etcd's files, if there are any.

@@ -148,7 +148,7 @@ pub struct Replaced {
 }
 
 /// The folders in which the new files are built.
-pub(crate) fn work_dirs(layout: &Layout) -> [PathBuf; 2] {
+fn work_dirs(layout: &Layout) -> [PathBuf; 2] {
     [layout.member.join(WORK_DIR), layout.wal.join(WORK_DIR)]
 }
 
@@ -157,20 +157,58 @@ pub(crate) fn is_committed(disk: &dyn Disk, layout: &Layout) -> io::Result<bool>
     disk.exists(&layout.wal.join(COMMITTED_DIR))
 }
 
+/// How far an interrupted replacement has come.
+pub(crate) enum Progress {
+    None,
+    Uncommitted,
+    Committed,
+    /// It may be committed, in a log directory that is not visible.
+    LogElsewhere,
+    /// It is committed, and its new content of `member` is not visible.
+    DataElsewhere,
+}
+
+/// Looks for an interrupted replacement, without changing anything.
+pub(crate) fn progress(disk: &dyn Disk, layout: &Layout) -> Result<Progress, DiskError> {
+    let in_member = layout.member.join(WORK_DIR);
+    if is_committed(disk, layout).doing("stat", &layout.wal)? {
+        return Ok(if exists(disk, &in_member.join(NEW))? { Progress::Committed } else { Progress::DataElsewhere });
+    }
+    if !exists(disk, &in_member)? {
+        return Ok(Progress::None);
+    }
+    match may_be_committed_elsewhere(disk, layout) {
+        // What a command of root has left does not keep the member from starting.
+        Err(error) if error.source.kind() == ErrorKind::PermissionDenied => Ok(Progress::None),
+        found => Ok(if found? { Progress::LogElsewhere } else { Progress::Uncommitted }),
+    }
+}
+
+/// Whether the folder in `member` is in a state that only a commit in another log directory explains.
+fn may_be_committed_elsewhere(disk: &dyn Disk, layout: &Layout) -> Result<bool, DiskError> {
+    let [in_member, in_log] = work_dirs(layout);
+    let mut is_elsewhere = exists(disk, &in_member.join(NEW))? && !exists(disk, &in_log)?;
+    for program in [Program::Etcd, Program::Dolmen, Program::Removed] {
+        for copy in program.copies_in(disk, &in_member)? {
+            is_elsewhere |= !names_in(disk, &copy)?.is_empty();
+        }
+    }
+    Ok(is_elsewhere)
+}
+
 /// Finishes a replacement that was interrupted after its commit, or discards one that was interrupted before. Call this
 /// before anything else reads the member's files.
 ///
 /// # Errors
 /// See [`ReplaceError`].
 pub(crate) fn resume(disk: &dyn Disk, layout: &Layout) -> Result<Option<Replaced>, ReplaceError> {
-    if is_committed(disk, layout).doing("stat", &layout.wal)? {
-        if !exists(disk, &layout.member.join(WORK_DIR).join(NEW))? {
-            return Err(ReplaceError::DataElsewhere { wal: layout.wal.clone(), member: layout.member.clone() });
-        }
-        return Work::lock(disk, layout)?.finish().map(Some);
-    }
-    if !exists(disk, &layout.member.join(WORK_DIR))? {
-        return Ok(None);
+    let (wal, member) = (layout.wal.clone(), layout.member.clone());
+    match progress(disk, layout)? {
+        Progress::None => return Ok(None),
+        Progress::Committed => return Work::lock(disk, layout)?.finish().map(Some),
+        Progress::DataElsewhere => return Err(ReplaceError::DataElsewhere { wal, member }),
+        Progress::LogElsewhere => return Err(ReplaceError::LogElsewhere { wal, work: member.join(WORK_DIR) }),
+        Progress::Uncommitted => {}
     }
     match Work::lock(disk, layout).and_then(Work::discard) {
         // What a command of root has left does not keep the member from starting.
@@ -344,17 +382,10 @@ impl<'a> Work<'a> {
     fn discard(self) -> Result<(), ReplaceError> {
         let Self { disk, layout, lock } = self;
         let [in_member, in_log] = work_dirs(layout);
-        let new = in_member.join(NEW);
-        let mut is_elsewhere = exists(disk, &new)? && !exists(disk, &in_log)?;
-        for program in [Program::Etcd, Program::Dolmen, Program::Removed] {
-            for copy in program.copies_in(disk, &in_member)? {
-                is_elsewhere |= !names_in(disk, &copy)?.is_empty();
-            }
-        }
-        if is_elsewhere {
+        if may_be_committed_elsewhere(disk, layout)? {
             return Err(ReplaceError::LogElsewhere { wal: layout.wal.clone(), work: in_member });
         }
-        remove_dir(disk, &new)?;
+        remove_dir(disk, &in_member.join(NEW))?;
         sync(disk, &in_member)?;
         if exists(disk, &layout.wal)? {
             remove_dir(disk, &in_log)?;

@@ -6,14 +6,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_env::{Disk, RealDisk};
+use dolmen_env::{Disk, OwnerKeepingDisk};
 use dolmen_machine::{Member, Timeline};
 use dolmen_node::{Layout, StartError, alone};
 use dolmen_types::{ClusterId, Index, LogPosition, MemberId};
 
-use crate::closed::{KeepOwner, OfflineMember};
 use crate::counters::Counters;
-use crate::export::{ExportError, apply, read_log};
+use crate::export::{ExportError, WithLog, apply, open_with_log};
+use crate::owner::disk_of_member;
 
 /// The stored state of one surviving member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub enum RescueError {
 /// # Errors
 /// See [`RescueError`].
 pub fn survivor(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, RescueError> {
-    survivor_on(&(Arc::new(RealDisk) as Arc<dyn Disk>), data_dir, wal_dir)
+    survivor_on(&disk_of_member(&Layout::new(data_dir, wal_dir)), data_dir, wal_dir)
 }
 
 /// As [`survivor`], on any disk.
@@ -65,9 +65,8 @@ pub fn survivor(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, Res
 /// # Errors
 /// As [`survivor`].
 pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survivor, RescueError> {
-    let config = dolmen_machine::Config::default();
-    let mut member = OfflineMember::open(disk, data_dir, wal_dir, config).map_err(ExportError::from)?;
-    let (log, is_incomplete) = read_log(&**disk, &member)?;
+    let layout = Layout::new(data_dir, wal_dir);
+    let WithLog { mut member, log, is_incomplete } = open_with_log(disk, &layout, dolmen_machine::Config::default())?;
     let (own, applied) = (log.metadata.node_id, member.machine.position());
     let commit = applied.index.max(Index::new(log.hard_state.commit));
     let Some((_, end)) = alone::kept(own, &applied.conf_state, applied.index, commit, &log.entries) else {
@@ -78,7 +77,7 @@ pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>
     let kept = log.entries.iter().filter(|entry| entry.position().index <= end);
     let kept: Vec<_> = kept.map(|entry| (entry.position(), !entry.data.is_empty())).collect();
     // An interrupted start may have raised the revision already.
-    let jump = alone::pending_jump(&**disk, &member.layout)?;
+    let jump = alone::pending_jump(&**disk, &layout)?;
     Ok(Survivor {
         data_dir: data_dir.to_owned(),
         member_id: own,
@@ -89,7 +88,7 @@ pub fn survivor_on(disk: &Arc<dyn Disk>, data_dir: &Path, wal_dir: Option<&Path>
         time_ms: member.machine.times().time_of(member.machine.store().revision()),
         timeline: member.machine.timeline().cloned(),
         members: member.machine.membership().members.values().cloned().collect(),
-        is_chosen: alone::is_forced_at_next_start(&**disk, &member.layout)?,
+        is_chosen: alone::is_forced_at_next_start(&**disk, &layout)?,
         is_incomplete,
         term: log.hard_state.term,
         log: kept,
@@ -130,12 +129,13 @@ impl Survivor {
     /// # Errors
     /// The member is running, or the disk fails.
     pub fn rescue(&self, disk: &dyn Disk, known: Counters) -> Result<Counters, RescueError> {
-        let member = KeepOwner(Layout::new(&self.data_dir, None));
-        let pending = alone::pending_jump(disk, &member.0)?;
+        let layout = Layout::new(&self.data_dir, None);
+        let disk = &OwnerKeepingDisk::new(disk, &self.data_dir, &layout.wal);
+        let pending = alone::pending_jump(disk, &layout)?;
         let pending = pending.map(|jump| Counters { revision: jump.revision, term: jump.term }).unwrap_or_default();
         let next = Counters::highest([Counters::highest([known, self.counters()]).with_margin(), pending]);
         let jump = alone::Jump { fork: self.revision, revision: next.revision, term: next.term };
-        alone::jump_at_next_start(disk, &member.0, jump)?;
+        alone::jump_at_next_start(disk, &layout, jump)?;
         Ok(next)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_env::{Disk, RealDisk};
+use dolmen_env::Disk;
 use dolmen_node::Layout;
 use dolmen_wal::{Wal, WalError};
 
@@ -14,9 +14,8 @@ use crate::export::{ExportError, prepare_return};
 use crate::files::{DiskError, IoContext, copy_file};
 use crate::found;
 use crate::import::ImportError;
-use crate::owner::NewOwner;
+use crate::owner::disk_of_member;
 use crate::replace::{Operation, ReplaceError, Replaced, Replacement};
-use crate::report::Report;
 
 /// Options of [`revert`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,28 +88,15 @@ impl EtcdCopy {
 ///
 /// # Errors
 /// See [`RevertError`]. Unless the disk fails, the member's files are unchanged.
-pub fn revert(options: &RevertOptions, report: &mut dyn Report) -> Result<Replaced, RevertError> {
-    replace_by_copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), options, &NewOwner::of_replacement(&options.layout), report)
+pub fn revert(options: &RevertOptions) -> Result<Replaced, RevertError> {
+    revert_on(&disk_of_member(&options.layout), options)
 }
 
 /// As [`revert`], on any disk.
 ///
 /// # Errors
 /// As [`revert`].
-pub fn revert_on(
-    disk: &Arc<dyn Disk>,
-    options: &RevertOptions,
-    report: &mut dyn Report,
-) -> Result<Replaced, RevertError> {
-    replace_by_copy(disk, options, &[], report)
-}
-
-fn replace_by_copy(
-    disk: &Arc<dyn Disk>,
-    options: &RevertOptions,
-    owners: &[NewOwner],
-    report: &mut dyn Report,
-) -> Result<Replaced, RevertError> {
+pub fn revert_on(disk: &Arc<dyn Disk>, options: &RevertOptions) -> Result<Replaced, RevertError> {
     let layout = &options.layout;
     if let Some(resumed) = prepare_return(&**disk, layout, Operation::Revert)? {
         return Ok(resumed);
@@ -123,7 +109,6 @@ fn replace_by_copy(
     }
     let replacement = Replacement::begin(disk, layout, Operation::Revert)?;
     copy_etcd_files(&**disk, &files, &replacement.new)?;
-    owners.iter().for_each(|owner| owner.apply(report));
     Ok(replacement.commit()?)
 }
 

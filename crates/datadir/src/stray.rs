@@ -1,77 +1,113 @@
-//! Deals with the database that an etcd leaves when it is started on a Dolmen member's directory, as `kubeadm upgrade` does
-//! after a manifest was edited by hand.
+//! Recognizes the database that an etcd leaves when it is started on a Dolmen member's directory and fails, as after
+//! `kubeadm upgrade` with a manifest that was edited by hand.
 //!
 //! etcd finds the log but no database, creates one, and applies the log from its beginning. Usually it then stops at an entry
-//! that it does not accept. Its database holds nothing that the log does not, and is moved aside. But if etcd got as far as
-//! serving, it has answered from data that may differ from the store's. That database stays, and the member refuses to start.
+//! that it does not accept. Such a database may be moved aside, but only with two proofs:
 //!
-//! The log tells the two apart: at each start, etcd proposes its name and client URLs, and serves only once it has applied
-//! that entry.
+//! * It is empty, or the log has its position and all its values. Otherwise somebody has put it there, to be served.
+//! * etcd has never served from it, so no client has seen data that may differ from the store's. At each start, etcd
+//!   proposes its name and client URLs, and serves only once it has applied that entry.
 
-use std::path::Path;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use dolmen_bolt::{BoltReader, has_trailer};
 use dolmen_env::{Disk, OpenMode};
 use dolmen_machine::decode_request;
 use dolmen_node::Layout;
-use dolmen_proto::etcdserverpb::InternalRaftRequest;
+use dolmen_proto::etcdserverpb::request_op::Request;
+use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest, TxnRequest};
+use dolmen_proto::mvccpb::KeyValue;
 use dolmen_proto::raftpb::{Entry, EntryType};
-use dolmen_types::{Index, MemberId};
+use dolmen_types::{Index, LogPosition, MemberId, Revision, Term};
 use dolmen_wal::Wal;
-use serde_json::json;
+use prost::Message as _;
 
-use crate::closed::OfflineMember;
-use crate::files::{DiskError, FileReader, parent_of, rename};
-use crate::report::{Level, Report};
+use crate::files::FileReader;
 
-/// Renames the database `db` if the etcd that created it never served clients. If that is uncertain, the file stays.
-/// The caller holds its lock.
-pub(crate) fn move_aside_if_unused(
-    disk: &Arc<dyn Disk>,
-    layout: &Layout,
-    db: &Path,
-    report: &mut dyn Report,
-) -> Result<(), DiskError> {
-    if is_unused(disk, layout, db) != Some(true) {
-        return Ok(());
-    }
-    let unused = db.with_file_name("db.unused");
-    rename(&**disk, db, &unused)?;
-    let fields = [("path", json!(unused.display().to_string()))];
-    let text = "etcd was started on this member's data and never served clients; its database was moved aside";
-    report.log(Level::Warn, text, &fields);
-    Ok(())
+/// Whether both proofs exist for `snap/db`, beside a store that has applied `stored`.
+pub(crate) fn is_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> bool {
+    prove_unused(disk, layout, stored).unwrap_or(false)
 }
 
-/// Whether etcd never served from `db`; `None` if the files cannot be read.
-fn is_unused(disk: &Arc<dyn Disk>, layout: &Layout, db: &Path) -> Option<bool> {
-    let applied = applied_index(&**disk, db)?;
-    let config = dolmen_machine::Config::default();
-    let stored =
-        OfflineMember::open(disk, parent_of(&layout.member), Some(&layout.wal), config).ok()?.machine.applied();
-    // Beside a store without data, the database may be from a restore.
-    if stored == Index::ZERO {
-        return None;
-    }
-    let from = Wal::newest_mark(&**disk, layout.log(), stored).ok()??;
-    let log = Wal::read(&**disk, layout.log(), from.position()).ok()?;
-    // A database that is ahead of the log came from elsewhere.
-    let last = log.entries.last().map_or(from.position(), Entry::position).index;
+/// `None` if a file cannot be read.
+fn prove_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> Option<bool> {
+    let database = Database::open(disk, layout)?;
+    let applied = database.applied;
+    let has_data = ["key", "lease", "authUsers", "authRoles"].iter().any(|name| database.has_rows(name) != Some(false));
+    // Only a log from its first entry on can have filled a database.
+    let from = match applied.index {
+        Index::ZERO => Wal::newest_mark(disk, layout.log(), stored).ok()??.position(),
+        _ => LogPosition::default(),
+    };
+    let log = Wal::read(disk, layout.log().unverified(), from).ok()?;
+    // A restore puts its database into the first term, which has no writes, and a snapshot file beside it.
+    let is_from_log = if applied.term <= Term::new(1) {
+        let has_snapshot = disk.read_dir(&layout.snap()).ok()?.iter().any(|name| name.ends_with(".snap"));
+        !has_data && (applied.index == Index::ZERO || !has_snapshot && applied.index.get() <= log.entries.len() as u64)
+    } else {
+        let count = log.entries.iter().position(|entry| entry.position() == applied)? + 1;
+        database.has_only_values_of(&log.entries[..count])?
+    };
     let since = log.entries.iter().filter(|entry| entry.position().index > stored);
-    Some(applied <= last && !has_served(log.metadata.node_id, applied, since))
+    Some(is_from_log && !has_served(log.metadata.node_id, applied.index, since))
 }
 
-/// The index of the last entry that was applied to the database. `None` for a saved snapshot, which a person has put there.
-fn applied_index(disk: &dyn Disk, db: &Path) -> Option<Index> {
-    let file = disk.open(db, OpenMode::Read).ok()?;
-    if has_trailer(file.len().ok()?) {
-        return None;
+struct Database {
+    reader: BoltReader<FileReader>,
+    /// The last entry that was applied to it.
+    applied: LogPosition,
+}
+
+impl Database {
+    /// `None` also for a saved snapshot, which a person has put there.
+    fn open(disk: &dyn Disk, layout: &Layout) -> Option<Self> {
+        let file = disk.open(&layout.snap().join("db"), OpenMode::Read).ok()?;
+        if has_trailer(file.len().ok()?) {
+            return None;
+        }
+        let reader = BoltReader::open(FileReader(file)).ok()?;
+        let number = |key: &[u8]| {
+            let Some(meta) = reader.bucket(b"meta").ok()? else { return Some(0) };
+            meta.get(key).ok()?.map_or(Some(0), |value| value[..].try_into().ok().map(u64::from_be_bytes))
+        };
+        let applied = LogPosition::new(number(b"consistent_index")?, number(b"term")?);
+        Some(Self { reader, applied })
     }
-    let reader = BoltReader::open(FileReader(file)).ok()?;
-    let Some(meta) = reader.bucket(b"meta").ok()? else { return Some(Index::ZERO) };
-    let Some(index) = meta.get(b"consistent_index").ok()? else { return Some(Index::ZERO) };
-    Some(Index::new(u64::from_be_bytes(index[..].try_into().ok()?)))
+
+    fn has_rows(&self, bucket: &str) -> Option<bool> {
+        let Some(bucket) = self.reader.bucket(bucket.as_bytes()).ok()? else { return Some(false) };
+        Some(bucket.pairs().ok()?.next().is_some())
+    }
+
+    /// Whether one of `entries` has put each of its values. Another cluster may have reached the same position.
+    fn has_only_values_of(&self, entries: &[Entry]) -> Option<bool> {
+        let mut puts = Vec::new();
+        let normal = entries.iter().filter(|entry| entry.r#type == EntryType::EntryNormal as i32);
+        for request in normal.filter_map(|entry| decode_request(&entry.data).ok()) {
+            puts.extend(request.put);
+            request.txn.into_iter().for_each(|txn| add_puts(txn, &mut puts));
+        }
+        let written: BTreeSet<(&[u8], &[u8])> = puts.iter().map(|put| (&put.key[..], &put.value[..])).collect();
+        let Some(records) = self.reader.bucket(b"key").ok()? else { return Some(true) };
+        for record in records.pairs().ok()? {
+            let (revision, record) = record.ok()?;
+            let ((_, is_tombstone), record) = (Revision::from_bolt_key(&revision)?, KeyValue::decode(record).ok()?);
+            if !is_tombstone && !written.contains(&(&record.key[..], &record.value[..])) {
+                return Some(false);
+            }
+        }
+        Some(true)
+    }
+}
+
+fn add_puts(txn: TxnRequest, puts: &mut Vec<PutRequest>) {
+    for operation in txn.success.into_iter().chain(txn.failure) {
+        match operation.request {
+            Some(Request::RequestPut(put)) => puts.push(put),
+            Some(Request::RequestTxn(inner)) => add_puts(inner, puts),
+            _ => {}
+        }
+    }
 }
 
 /// Whether the entries after the store's position show that `member` has served from a database that is at `applied`.

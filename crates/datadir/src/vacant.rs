@@ -7,6 +7,7 @@ use dolmen_env::Disk;
 use dolmen_node::Layout;
 
 use crate::build_dir::{PlaceError, UNFINISHED_SUFFIX};
+use crate::conflict::UNUSED_DIR;
 use crate::copies::{Program, names_in};
 use crate::files::parent_of;
 use crate::import::is_import_pending;
@@ -21,6 +22,7 @@ fn is_ignored(name: &str) -> bool {
     IGNORED_NAMES.contains(&name)
         || name.contains(UNFINISHED_SUFFIX)
         || name == WORK_DIR
+        || name.starts_with(UNUSED_DIR)
         || [Program::Etcd, Program::Removed].iter().any(|program| program.number_of(name).is_some())
 }
 
@@ -39,7 +41,7 @@ pub(crate) fn check_vacant(disk: &dyn Disk, layout: &Layout) -> Result<(), Place
     let is_empty = |path: &Path| holds_files(disk, path, &ballasts).is_ok_and(|has_files| !has_files);
     let is_allowed = |name: &String| {
         let path = layout.member.with_file_name(name);
-        let is_part_of_layout = path == layout.member || layout.wal.starts_with(&path);
+        let is_part_of_layout = path == layout.member || resolved(&layout.wal).starts_with(resolved(&path));
         is_ignored(name) || is_part_of_layout && is_empty(&path)
     };
     if !names_in(disk, data_dir).is_ok_and(|names| names.iter().all(is_allowed)) {
@@ -49,6 +51,13 @@ pub(crate) fn check_vacant(disk: &dyn Disk, layout: &Layout) -> Result<(), Place
         return Err(PlaceError::WalDir { dir: layout.wal.clone() });
     }
     Ok(())
+}
+
+/// One spelling for all that name the same place, which need not exist.
+fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let through = |existing: &Path| Some(existing.canonicalize().ok()?.join(path.strip_prefix(existing).ok()?));
+    path.ancestors().find_map(through).unwrap_or_else(|| path.clone())
 }
 
 /// Whether a path is a file, or a directory with a file anywhere below it, apart from ignored names.

@@ -15,9 +15,9 @@ use parking_lot::RwLock;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::disk::{Attachment, Disk, DiskFile, DiskLock, OpenMode};
-use crate::known_files::{FileId, KnownFiles, Opened};
-use crate::real::{RealDisk, RealFile, lock_file};
+use crate::disk::{Attachment, Disk, DiskFile, DiskLock, FileTimes, OpenMode};
+use crate::known_files::{FileId, KnownFiles, Opened, Pin};
+use crate::real::{RealDisk, RealFile, free_bytes, lock_file};
 use crate::shortage::retry_on_shortage;
 
 /// The operating system's file system. Paths in an anchored directory lead into the directory that had its path first,
@@ -33,6 +33,8 @@ struct Anchors {
     directories: Vec<Anchor>,
     /// The files directly in them.
     files: KnownFiles,
+    /// See [`AnchoredDisk::anchor`].
+    is_pinned: Option<fn(&Path) -> bool>,
 }
 
 struct Anchor {
@@ -50,11 +52,14 @@ struct Place<'a> {
 
 impl AnchoredDisk {
     /// Anchors these directories in place of any others. They need not exist yet.
-    pub fn anchor(&self, directories: impl IntoIterator<Item = PathBuf>) {
+    ///
+    /// A file in them for which `is_pinned` holds keeps its identity after it is closed, at the cost of a descriptor. Others
+    /// keep it only while they are open or mapped: some file systems number an inode anew once it has left the cache.
+    pub fn anchor(&self, directories: impl IntoIterator<Item = PathBuf>, is_pinned: fn(&Path) -> bool) {
         let anchor = |path| Anchor { path, opened: OnceLock::new() };
         let mut directories: Vec<Anchor> = directories.into_iter().map(anchor).collect();
         directories.sort_by_key(|anchor| anchor.path.components().count());
-        *self.0.write() = Arc::new(Anchors { directories, files: KnownFiles::default() });
+        *self.0.write() = Arc::new(Anchors { directories, files: KnownFiles::default(), is_pinned: Some(is_pinned) });
     }
 
     /// Whether the paths still lead to the anchored directories, and to the selected files in them for which `matters`
@@ -119,6 +124,11 @@ impl<'a> Place<'a> {
         retry_on_shortage(|| Ok(rustix::io::retry_on_intr(open)?.into()))
     }
 
+    /// Keeps the inode in the kernel's cache, without opening the file.
+    fn pin(self) -> Option<Pin> {
+        rustix::fs::openat(self.dir, self.name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok().map(Arc::new)
+    }
+
     fn is_directory(self, flags: AtFlags) -> io::Result<bool> {
         Ok(FileType::from_raw_mode(rustix::fs::statat(self.dir, self.name, flags)?.st_mode) == FileType::Directory)
     }
@@ -151,7 +161,8 @@ fn names_in(dir: &File) -> io::Result<Vec<PathBuf>> {
 impl Disk for AnchoredDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let anchors = self.anchors();
-        let file = anchors.place(path)?.open(match mode {
+        let place = anchors.place(path)?;
+        let file = place.open(match mode {
             OpenMode::Read => OFlags::RDONLY,
             OpenMode::ReadWrite => OFlags::RDWR,
             OpenMode::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
@@ -160,10 +171,11 @@ impl Disk for AnchoredDisk {
         let mut writer = None;
         if anchors.is_tracked(path) {
             let id = FileId::of(&file.metadata()?);
+            let pin = anchors.is_pinned.filter(|is_pinned| is_pinned(path)).and_then(|_| place.pin());
             if mode == OpenMode::Read {
-                anchors.files.add_reader(path, id);
+                anchors.files.add_reader(path, id, pin);
             } else {
-                writer = Some(anchors.files.add_writer(path, id));
+                writer = Some(anchors.files.add_writer(path, id, pin));
             }
         }
         Ok(Box::new(RealFile::new(file, path, writer)))
@@ -241,8 +253,7 @@ impl Disk for AnchoredDisk {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        let stat = self.measure(path)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        Ok(free_bytes(&self.measure(path)?))
     }
 
     fn reserved_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -252,6 +263,10 @@ impl Disk for AnchoredDisk {
 
     fn attachment(&self, path: &Path) -> io::Result<Attachment> {
         RealDisk.attachment(path)
+    }
+
+    fn times(&self, path: &Path) -> io::Result<FileTimes> {
+        RealDisk.times(path)
     }
 }
 
@@ -280,7 +295,9 @@ mod tests {
         fn new(name: &str) -> Self {
             let top = std::env::temp_dir().join(format!("dolmen-env-anchored-{name}-{}", std::process::id()));
             let member = Self { disk: AnchoredDisk::default(), top };
-            member.disk.anchor([member.path("member"), member.path("member/store")]);
+            member
+                .disk
+                .anchor([member.path("member"), member.path("member/store")], |path| path.ends_with("pinned.tmp"));
             member.disk.create_dir_all(&member.path("member/store")).unwrap();
             member
         }
@@ -330,6 +347,28 @@ mod tests {
                 assert_eq!(fs::read(path(name)).unwrap(), b"theirs");
             }
         }
+    }
+
+    #[test]
+    fn a_pinned_file_keeps_its_inode_until_it_is_replaced_or_removed() {
+        let member = Member::new("pinned");
+        let (disk, store) = (&member.disk, member.path("member/store").canonicalize().unwrap());
+        let held = || -> Vec<PathBuf> {
+            let targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+            targets.filter(|target| target.parent() == Some(&store)).collect()
+        };
+        for name in ["pinned", "other", "pinned"] {
+            disk.write_atomic(&member.path("member/store").join(name), b"").unwrap();
+            assert_eq!(held(), [store.join("pinned")]);
+        }
+        disk.remove_file(&member.path("member/store/pinned")).unwrap();
+        assert_eq!(held(), [] as [PathBuf; 0]);
+
+        disk.write_atomic(&member.path("member/store/pinned"), b"").unwrap();
+        fs::remove_file(store.join("pinned")).unwrap();
+        assert_eq!(member.is_in_place(), [true, false], "deleted");
+        fs::write(store.join("pinned"), "").unwrap();
+        assert_eq!(member.is_in_place(), [true, false], "replaced");
     }
 
     #[test]

@@ -2,6 +2,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::mapping::Mapping;
 
@@ -42,6 +43,14 @@ pub enum Attachment {
     Mount,
 }
 
+/// The times of a file, a directory or a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileTimes {
+    pub modified: SystemTime,
+    /// Not every file system records this.
+    pub created: Option<SystemTime>,
+}
+
 /// Whether an error means that the file system, or the user's quota on it, has no space left.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -73,7 +82,8 @@ pub trait Disk: Send + Sync {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Takes an exclusive advisory lock on a file, created if absent; `WouldBlock` when another process holds it.
     fn lock(&self, path: &Path) -> io::Result<DiskLock>;
-    /// Bytes that any user may still allocate on the file system that contains `path`.
+    /// Bytes that any user may still allocate on the file system that contains `path`; `u64::MAX` if it reports no
+    /// size, as ramfs and some FUSE file systems do.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
     /// Free bytes that only root may allocate on the file system that contains `path`.
@@ -84,6 +94,11 @@ pub trait Disk: Send + Sync {
     /// How the directory at `path` is attached; `NotFound` if there is none.
     fn attachment(&self, path: &Path) -> io::Result<Attachment> {
         if self.exists(path)? { Ok(Attachment::Plain) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    /// The times of `path`, whose last part is not followed if it is a link.
+    fn times(&self, _path: &Path) -> io::Result<FileTimes> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Calls `allocate`, which takes about `bytes` for the file at `path`, and has no effect if the disk is full. A

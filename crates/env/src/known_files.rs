@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -43,10 +44,14 @@ pub enum Opened {
 /// Exists as long as a file is open for writing.
 pub(crate) type Writer = Arc<()>;
 
+/// A descriptor that keeps a file's identity from changing, and from passing to another file.
+pub(crate) type Pin = Arc<OwnedFd>;
+
 #[derive(Clone)]
 struct Known {
     id: FileId,
     writer: Weak<()>,
+    _pin: Option<Pin>,
 }
 
 /// No call to the file system is made under its lock. Instead, a name is forgotten before this process changes it.
@@ -55,16 +60,16 @@ pub(crate) struct KnownFiles(Mutex<BTreeMap<PathBuf, Known>>);
 
 impl KnownFiles {
     /// Records a file that was opened for reading. If another one was known by that name, that remains so.
-    pub fn add_reader(&self, path: &Path, id: FileId) {
-        self.0.lock().entry(path.to_owned()).or_insert(Known { id, writer: Weak::new() });
+    pub fn add_reader(&self, path: &Path, id: FileId, pin: Option<Pin>) {
+        self.0.lock().entry(path.to_owned()).or_insert(Known { id, writer: Weak::new(), _pin: pin });
     }
 
     /// Records a file that was opened for writing.
-    pub fn add_writer(&self, path: &Path, id: FileId) -> Writer {
+    pub fn add_writer(&self, path: &Path, id: FileId, pin: Option<Pin>) -> Writer {
         let mut files = self.0.lock();
         let earlier = files.get(path).filter(|known| known.id == id).and_then(|known| known.writer.upgrade());
         let writer = earlier.unwrap_or_default();
-        files.insert(path.to_owned(), Known { id, writer: Arc::downgrade(&writer) });
+        files.insert(path.to_owned(), Known { id, writer: Arc::downgrade(&writer), _pin: pin });
         writer
     }
 
@@ -76,7 +81,8 @@ impl KnownFiles {
     /// Calls `rename`, and records what it has done.
     pub fn rename(&self, from: &Path, to: &Path, rename: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let moved = self.0.lock().remove(from);
-        let replaced = self.0.lock().remove(to);
+        // NFS would keep a pinned file under another name.
+        let replaced = self.0.lock().remove(to).map(|known| Known { _pin: None, ..known });
         let result = rename();
         let (at_from, at_to) = if result.is_ok() { (None, moved) } else { (moved, replaced) };
         let mut files = self.0.lock();

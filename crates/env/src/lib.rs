@@ -6,6 +6,7 @@
 //!   disk can, and fails on demand.
 //! * [`AnchoredDisk`]: the operating system, for a running member. It keeps the member's directories open.
 //! * [`BallastDisk`]: holds space back, and releases it when the disk is full.
+//! * [`OwnerKeepingDisk`]: gives what root creates in a member's directories to their owner.
 //! * [`Mapping`]: a mapped file that knows whether reading a part of it would wait for the disk.
 //! * [`Mono`]: a monotonic instant in nanoseconds. The driver passes it in; the core never asks for the time.
 //! * [`fault`]: reports a mapped file that breaks while the process uses it.
@@ -37,11 +38,11 @@ mod write_behind;
 pub use anchored::AnchoredDisk;
 pub use ballast::{BallastDisk, BallastLevel, ShortageHandler};
 pub use clock::RealClock;
-pub use disk::{Attachment, Disk, DiskFile, DiskLock, Need, OpenMode, WRITE_BACK_BYTES, is_full};
+pub use disk::{Attachment, Disk, DiskFile, DiskLock, FileTimes, Need, OpenMode, WRITE_BACK_BYTES, is_full};
 pub use known_files::{FileId, Opened};
 pub use mapping::Mapping;
 pub use memory::{Memory, ReleaseThrottle};
-pub use owner::return_to_owner;
+pub use owner::{OwnerKeepingDisk, inherit_owner};
 pub use priority::lower_priority;
 pub use real::{PacedWriter, RealDisk};
 pub use rng::Rng;

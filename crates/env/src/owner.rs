@@ -1,34 +1,155 @@
-//! Keeps a member's files usable after root has worked on them.
+//! Keeps a member's files usable by its user after root has worked on them.
+//!
+//! Each file is given away right after it is created, so it does not matter how the process ends.
 
-use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::ops::Deref;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid};
+use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid};
+use rustix::thread::{CapabilitySet, capabilities};
 
-/// Gives root's files in a directory to the directory's owner. Does nothing unless that is another user, or if the directory
-/// does not exist. Links are left alone, because that user could point them at any file.
+use crate::disk::{Attachment, Disk, DiskFile, DiskLock, FileTimes, Need, OpenMode};
+use crate::real::parent_of;
+
+/// Whether this process is root, may give files away, and can still use them afterwards.
+static MAY_GIVE: LazyLock<bool> = LazyLock::new(|| {
+    let needed = CapabilitySet::CHOWN | CapabilitySet::DAC_OVERRIDE;
+    rustix::process::geteuid().is_root() && capabilities(None).is_ok_and(|sets| sets.effective.contains(needed))
+});
+
+/// Gives a file or directory of root to the owner of the directory that it is in. Does nothing unless this process is root.
 ///
-/// # Errors
-/// The directory cannot be read, or a file's owner cannot be changed.
-pub fn return_to_owner(dir: &Path) -> io::Result<()> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let opened = match rustix::fs::open(dir, flags, Mode::empty()) {
-        Err(rustix::io::Errno::NOENT) => return Ok(()),
-        opened => fs::File::from(opened?),
+/// Errors are ignored: the work is done, and a member that cannot open the file names it.
+pub fn inherit_owner(path: &Path) {
+    give(path, |parent| fs::fstat(parent));
+}
+
+fn give(path: &Path, owner: impl FnOnce(&OwnedFd) -> rustix::io::Result<Stat>) {
+    let Some(name) = path.file_name().filter(|_| *MAY_GIVE) else { return };
+    let change = || {
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let parent = fs::open(parent_of(path), flags | OFlags::DIRECTORY, Mode::empty())?;
+        let owner = owner(&parent)?;
+        if owner.st_uid == 0 {
+            return Ok(());
+        }
+        let file = fs::openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?;
+        let found = fs::fstat(&file)?;
+        // Links are left alone, because that user could point them at any file.
+        let is_unlinked = match FileType::from_raw_mode(found.st_mode) {
+            FileType::RegularFile => found.st_nlink == 1,
+            kind => kind == FileType::Directory,
+        };
+        if found.st_uid != 0 || !is_unlinked {
+            return Ok(());
+        }
+        let (user, group) = (Uid::from_raw(owner.st_uid), Gid::from_raw(owner.st_gid));
+        fs::chownat(&file, "", Some(user), Some(group), AtFlags::EMPTY_PATH)
     };
-    let owner = opened.metadata()?;
-    if owner.uid() == 0 {
-        return Ok(());
+    let _best_effort = change();
+}
+
+/// A real disk on which what root creates below a member's data directory or log directory has the owner of its parent.
+/// A new log directory gets the owner of the data directory.
+pub struct OwnerKeepingDisk<D> {
+    disk: D,
+    data_dir: PathBuf,
+    wal_dir: PathBuf,
+}
+
+impl<D> OwnerKeepingDisk<D> {
+    pub fn new(disk: D, data_dir: &Path, wal_dir: &Path) -> Self {
+        Self { disk, data_dir: data_dir.to_owned(), wal_dir: wal_dir.to_owned() }
     }
-    let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
-    for entry in rustix::fs::Dir::read_from(&opened)? {
-        let entry = entry?;
-        let found = rustix::fs::statat(&opened, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)?;
-        if found.st_uid == 0 && found.st_nlink == 1 && FileType::from_raw_mode(found.st_mode) == FileType::RegularFile {
-            rustix::fs::chownat(&opened, entry.file_name(), Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+
+    fn created(&self, path: &Path) {
+        if [&self.data_dir, &self.wal_dir].iter().any(|dir| path.starts_with(dir) && path != *dir) {
+            inherit_owner(path);
+        } else if self.wal_dir.starts_with(path) && !self.data_dir.starts_with(path) {
+            give(path, |_| fs::stat(&self.data_dir));
         }
     }
-    Ok(())
+}
+
+impl<D: Deref<Target: Disk> + Send + Sync> Disk for OwnerKeepingDisk<D> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        let file = self.disk.open(path, mode)?;
+        if matches!(mode, OpenMode::CreateNew | OpenMode::Truncate) {
+            self.created(path);
+        }
+        Ok(file)
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        let is_missing = |dir: &&Path| *MAY_GIVE && matches!(self.disk.exists(dir), Ok(false));
+        let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+        self.disk.create_dir_all(path)?;
+        missing.into_iter().rev().for_each(|dir| self.created(dir));
+        Ok(())
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<DiskLock> {
+        self.disk.lock(path).inspect(|_| self.created(path))
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.link(from, to).inspect(|()| self.created(to))
+    }
+
+    fn read_dir(&self, path: &Path) -> io::Result<Vec<String>> {
+        self.disk.read_dir(path)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        self.disk.exists(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.disk.rename(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.disk.remove_file(path)
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.disk.remove_dir_all(path)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.disk.sync_dir(path)
+    }
+
+    fn free_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.disk.free_bytes(path)
+    }
+
+    fn reserved_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.disk.reserved_bytes(path)
+    }
+
+    fn attachment(&self, path: &Path) -> io::Result<Attachment> {
+        self.disk.attachment(path)
+    }
+
+    fn times(&self, path: &Path) -> io::Result<FileTimes> {
+        self.disk.times(path)
+    }
+
+    fn with_space(
+        &self,
+        path: &Path,
+        bytes: u64,
+        need: Need,
+        allocate: &mut dyn FnMut() -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.disk.with_space(path, bytes, need, allocate)
+    }
+
+    fn reuse_held_space(&self, path: &Path) -> io::Result<bool> {
+        self.disk.reuse_held_space(path)
+    }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, FallocateFlags, FlockOperation, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
 
-use crate::disk::{Attachment, Disk, DiskFile, DiskLock, OpenMode, copy_through};
+use crate::disk::{Attachment, Disk, DiskFile, DiskLock, FileTimes, OpenMode, copy_through};
 use crate::file_system::{BTRFS, EXT4, OVERLAYFS, XFS, is_on};
 use crate::known_files::Writer;
 use crate::mapping::Mapping;
@@ -118,8 +118,7 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(path)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        Ok(free_bytes(&rustix::fs::statvfs(path)?))
     }
 
     fn reserved_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -141,6 +140,18 @@ impl Disk for RealDisk {
         };
         Ok(if is_mount { Attachment::Mount } else { Attachment::Plain })
     }
+
+    fn times(&self, path: &Path) -> io::Result<FileTimes> {
+        let found = path.symlink_metadata()?;
+        // Some file systems give zero for a time that they do not record.
+        let created = found.created().ok().filter(|time| *time > std::time::UNIX_EPOCH);
+        Ok(FileTimes { modified: found.modified()?, created })
+    }
+}
+
+/// See [`Disk::free_bytes`].
+pub(crate) fn free_bytes(stat: &rustix::fs::StatVfs) -> u64 {
+    if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) }
 }
 
 /// Writes a large file from its start, without a backlog that would delay the syncs of a member on the same disk.
@@ -355,7 +366,7 @@ fn lock_records(file: &File) -> Result<(), Errno> {
     if result == 0 { Ok(()) } else { Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)) }
 }
 
-fn parent_of(path: &Path) -> &Path {
+pub(crate) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
         Some(parent) => parent,
@@ -386,6 +397,11 @@ mod tests {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
+    }
+
+    #[test]
+    fn a_file_system_without_a_size_is_not_full() {
+        assert_eq!(RealDisk.free_bytes(Path::new("/proc")).unwrap(), u64::MAX);
     }
 
     #[test]

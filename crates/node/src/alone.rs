@@ -97,6 +97,16 @@ pub fn is_forced_at_next_start(disk: &dyn Disk, layout: &Layout) -> Result<bool,
     Marker::new(disk, layout).is_set()
 }
 
+/// Whether a start may give up what the member's log lacks, because it continues alone. `has_flag`: it has
+/// `--force-new-cluster`.
+///
+/// # Errors
+/// The folder cannot be read.
+pub fn accepts_loss(disk: &dyn Disk, layout: &Layout, has_flag: bool) -> Result<bool, StartError> {
+    let marker = Marker::new(disk, layout);
+    Ok(marker.is_set()? || has_flag && !marker.is_flag_left_in_place()?)
+}
+
 /// Lets a member that is about to continue alone start from a log whose end is missing, and returns whether it is missing.
 /// The marker file that forces a cluster of one is written before the record of the log's true length is removed, so
 /// the member can never vote in its old cluster again.

@@ -9,6 +9,7 @@ use dolmen_machine::{ConfChangeContext, Machine, Member, OpenError, Origin, Time
 use dolmen_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use dolmen_proto::walpb;
 use dolmen_raft::{MemoryStorage, RawNode};
+use dolmen_revlog::Applied;
 use dolmen_types::{ClusterId, Index, LogPosition, MemberId, Term};
 use dolmen_wal::{Location, Metadata, Recovered, Wal, WalError, WalOptions};
 use prost::Message;
@@ -70,6 +71,11 @@ impl Layout {
     pub fn snap(&self) -> PathBuf {
         self.member.join("snap")
     }
+
+    /// A file that the server creates at its start, and removes at an orderly stop.
+    pub fn run_marker(&self) -> PathBuf {
+        self.member.join("running")
+    }
 }
 
 /// How a member starts. The first two only matter for a member without a log, the last only for one with a log.
@@ -94,7 +100,7 @@ pub struct StartOptions {
     pub is_unsynced: bool,
 }
 
-/// Why a member does not start. Nothing on disk has been changed, except by a first start.
+/// Why a member does not start. [`check`] finds most of these reasons without changing a file.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("the data directory {dir} is in use by another process: stop it, or choose another --data-dir")]
@@ -106,8 +112,7 @@ pub enum StartError {
         source: std::io::Error,
     },
     #[error(
-        "{db} is the database of an etcd that has run on this data directory: move this file away to continue with \
-         Dolmen's store, or choose another --data-dir"
+        "{db} is a database of etcd, which this member cannot import: move this file away, or choose another --data-dir"
     )]
     ForeignDatabase { db: PathBuf },
     #[error("opening the write-ahead log")]
@@ -164,6 +169,22 @@ pub enum StartError {
     Raft(String),
 }
 
+impl StartError {
+    /// Whether the log only lacks something, which a member that continues alone can give up.
+    pub fn is_incomplete_log(&self) -> bool {
+        matches!(
+            self,
+            Self::OlderLog { .. }
+                | Self::Wal(WalError::Replaced { .. } | WalError::Corrupt { is_incomplete: true, .. })
+        )
+    }
+
+    /// Whether the log is intact, but older than the member's other files, or not its own.
+    pub fn is_wrong_log(&self) -> bool {
+        matches!(self, Self::OlderLog { .. } | Self::Wal(WalError::Replaced { .. } | WalError::OtherOwner { .. }))
+    }
+}
+
 /// The ids recorded in a data directory, which can be read without starting the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -198,14 +219,60 @@ pub fn identity(disk: &dyn Disk, layout: &Layout) -> Result<Identity, StartError
 }
 
 /// Locks the directory against other processes.
-pub(crate) fn lock(disk: &dyn Disk, layout: &Layout) -> Result<DiskLock, StartError> {
+///
+/// # Errors
+/// `Locked`, `Directory`.
+pub fn lock(disk: &dyn Disk, layout: &Layout) -> Result<DiskLock, StartError> {
     disk.lock(&layout.member.join("LOCK")).map_err(|source| match source.kind() {
         std::io::ErrorKind::WouldBlock => StartError::Locked { dir: layout.member.clone() },
         _ => StartError::Directory { dir: layout.member.clone(), source },
     })
 }
 
-/// Opens or creates a member's files, and builds its node.
+/// Checks that the store and the log belong together, by the rules of [`start`]. Locks and changes nothing, so the answer
+/// holds only while no member runs. `is_unsynced`: see [`StartOptions::is_unsynced`].
+///
+/// # Errors
+/// Why [`start`] would refuse these files. A rescue overrides what [`StartError::is_incomplete_log`].
+pub fn check(disk: &dyn Disk, layout: &Layout, is_unsynced: bool) -> Result<(), StartError> {
+    let stored = stored(disk, layout)?;
+    let applied = stored.position;
+    let missing = || StartError::MissingLog { applied: applied.index, dir: layout.wal.clone() };
+    if !is_initialized(disk, layout)? {
+        return if applied.index > Index::ZERO { Err(missing()) } else { Ok(()) };
+    }
+    identity(disk, layout)?;
+    if applied.index == Index::ZERO {
+        check_log_has_everything(disk, layout)?;
+    }
+    let from = Wal::newest_mark(disk, layout.log(), applied.index)?.ok_or_else(missing)?.position();
+    let log = Wal::read(disk, log_beside(disk, layout, stored, is_unsynced), from)?;
+    check_against_store(layout, stored, is_unsynced, from, &log)
+}
+
+/// How far the store has applied the log, which is zero if there is no store. Changes nothing.
+///
+/// # Errors
+/// The store cannot be read.
+pub fn stored(disk: &dyn Disk, layout: &Layout) -> Result<Applied, StartError> {
+    Ok(dolmen_revlog::applied(disk, &layout.store()).map_err(OpenError::from)?)
+}
+
+/// The log, with what the store proves about it.
+fn log_beside(disk: &dyn Disk, layout: &Layout, stored: Applied, is_unsynced: bool) -> Location {
+    let log = layout.log();
+    let is_separate = layout.wal != layout.member.join("wal");
+    if is_unsynced {
+        log.unverified()
+    } else if is_separate && stored.is_from_batch && matches!(disk.exists(&layout.run_marker()), Ok(false)) {
+        log.stopped_at(stored.position)
+    } else {
+        log
+    }
+}
+
+/// Opens or creates a member's files, and builds its node. Opening the store rewrites its MANIFEST, so call [`check`] first
+/// if a refusal must change nothing.
 ///
 /// # Errors
 /// See [`StartError`]; each error tells the operator what to do.
@@ -215,7 +282,7 @@ pub fn start(disk: Arc<dyn Disk>, options: &StartOptions, config: Config, now: M
     disk.create_dir_all(&layout.member).map_err(directory)?;
     let lock = lock(&*disk, layout)?;
     disk.create_dir_all(&layout.snap()).map_err(directory)?;
-    refuse_foreign(&disk, layout, &options.machine)?;
+    refuse_foreign(&*disk, layout)?;
     remove_received_snapshots(&*disk, layout).map_err(directory)?;
 
     let metadata = Metadata { node_id: config.member_id, cluster_id: config.cluster_id };
@@ -263,21 +330,6 @@ pub fn open_machine(
     Ok(machine)
 }
 
-/// The index that the store has applied, which is zero if there is no store. None is created.
-///
-/// # Errors
-/// The store cannot be opened.
-pub fn applied_index(
-    disk: &Arc<dyn Disk>,
-    layout: &Layout,
-    config: dolmen_machine::Config,
-) -> Result<Index, StartError> {
-    if dolmen_revlog::is_absent(&**disk, &layout.store()) {
-        return Ok(Index::ZERO);
-    }
-    Ok(Machine::open(disk.clone(), &layout.store(), config)?.applied())
-}
-
 fn check_log_has_everything(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
     if !is_initialized(disk, layout)? {
         return Ok(());
@@ -321,8 +373,17 @@ fn open_log(
     // The newest WAL snapshot record that the store has reached. A log without one starts at zero.
     let from = Wal::newest_mark(&**disk, layout.log(), applied.index)?
         .ok_or_else(|| StartError::MissingLog { applied: applied.index, dir: layout.wal.clone() })?;
-    let location = if options.is_unsynced { layout.log().unverified() } else { layout.log() };
-    let accept = |log: &Recovered| check_against_store(&**disk, options, machine, from.position(), log);
+    let stored = Applied {
+        position: LogPosition { index: applied.index, term: applied.term },
+        is_from_batch: machine.store().log_ref().is_index_from_batch(),
+    };
+    let location = log_beside(&**disk, layout, stored, options.is_unsynced);
+    let has_flag = options.bootstrap == Bootstrap::Alone;
+    let accept = |log: &Recovered| match check_against_store(layout, stored, options.is_unsynced, from.position(), log)
+    {
+        Err(StartError::OlderLog { .. }) if alone::accept_older_log(&**disk, layout, has_flag)? => Ok(()),
+        checked => checked,
+    };
     let (mut wal, recovered) = Wal::open_if(disk.clone(), &location, from.position(), options.wal, accept)?;
     let mut hard_state = recovered.hard_state;
     let mut entries = recovered.entries;
@@ -398,14 +459,13 @@ fn open_log(
 /// once the log has the batch's entries durably. Comparing only indexes is not enough, because a tail that was never
 /// committed can be longer than its replacement.
 fn check_against_store(
-    disk: &dyn Disk,
-    options: &StartOptions,
-    machine: &Machine,
+    layout: &Layout,
+    stored: Applied,
+    is_unsynced: bool,
     mark: LogPosition,
     log: &Recovered,
 ) -> Result<(), StartError> {
-    let applied = LogPosition { index: machine.applied(), term: machine.applied_term() };
-    let dir = options.layout.wal.clone();
+    let (applied, dir) = (stored.position, layout.wal.clone());
     match term_at(applied.index, mark, &log.entries) {
         Some(term) if term == applied.term => return Ok(()),
         Some(in_log) if Index::new(log.hard_state.commit) >= applied.index => {
@@ -413,13 +473,7 @@ fn check_against_store(
         }
         _ => {}
     }
-    if !machine.store().log_ref().is_index_from_batch() || options.is_unsynced {
-        return Ok(());
-    }
-    if alone::accept_older_log(disk, &options.layout, options.bootstrap == Bootstrap::Alone)? {
-        return Ok(());
-    }
-    Err(StartError::OlderLog { applied, dir })
+    if stored.is_from_batch && !is_unsynced { Err(StartError::OlderLog { applied, dir }) } else { Ok(()) }
 }
 
 /// The term at `index` of a log that has these entries after `mark`.
@@ -475,18 +529,13 @@ fn raft_config(config: &Config, applied: Index) -> dolmen_raft::Config {
     }
 }
 
-/// Rejects a directory with both an etcd database and a store of ours: only the operator can know which one has the newer
-/// data.
-fn refuse_foreign(disk: &Arc<dyn Disk>, layout: &Layout, config: &dolmen_machine::Config) -> Result<(), StartError> {
+/// Rejects a directory with a database of etcd, which the caller has neither imported nor set aside.
+fn refuse_foreign(disk: &dyn Disk, layout: &Layout) -> Result<(), StartError> {
     let db = layout.snap().join("db");
-    if !disk.exists(&db).map_err(|source| StartError::Directory { dir: layout.member.clone(), source })? {
-        return Ok(());
+    match disk.exists(&db).map_err(|source| StartError::Directory { dir: layout.member.clone(), source })? {
+        true => Err(StartError::ForeignDatabase { db }),
+        false => Ok(()),
     }
-    // Beside a store without data, the database may be the only copy.
-    if matches!(applied_index(disk, layout, config.clone()), Ok(Index::ZERO)) {
-        check_log_has_everything(&**disk, layout)?;
-    }
-    Err(StartError::ForeignDatabase { db })
 }
 
 /// Removes the snapshots that Dolmen has received and not used: `receiving-<index>-<number>` and

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use dolmen_env::{Disk, DiskFile, OpenMode};
-use dolmen_types::{Index, Revision, Term};
+use dolmen_types::{Index, LogPosition, Revision, Term};
 use parking_lot::Mutex;
 
 use crate::active::Active;
@@ -17,7 +17,7 @@ use crate::jobs::{NO_CLOCK, Tail, begin_file};
 use crate::log::LastCompaction;
 use crate::manifest::{self, Manifest, SegmentEntry};
 use crate::record::Slot;
-use crate::segment::{Content, FILE_HEADER, MAX_FILE, Segment, check_header, file_id};
+use crate::segment::{Content, FILE_HEADER, MAX_FILE, Segment, check_header, file_id, file_name};
 use crate::store::{Current, LOCK, MANIFEST, Store, Trash, is_full};
 use crate::tables::Tables;
 use crate::{Error, Options};
@@ -60,6 +60,33 @@ pub fn is_absent(disk: &dyn Disk, dir: &Path) -> bool {
 /// Whether a store gives this name to a file.
 pub fn is_store_file(name: &str) -> bool {
     name == LOCK || name.strip_suffix(".tmp").unwrap_or(name) == MANIFEST || file_id(name).is_some()
+}
+
+/// How far a store has applied the raft log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    pub position: LogPosition,
+    /// See [`crate::Log::is_index_from_batch`].
+    pub is_from_batch: bool,
+}
+
+/// The position at which the store in `dir` would open; zero if there is none. Reads only the MANIFEST and the active
+/// file, and locks and changes nothing.
+///
+/// # Errors
+/// Those of [`crate::Log::open`] for these two files.
+pub fn applied(disk: &dyn Disk, dir: &Path) -> Result<Applied, Error> {
+    let names = match disk.read_dir(dir) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(Error::io(dir, "list"))?,
+    };
+    let Some(manifest) = read_manifest(disk, dir, &names)? else { return Ok(Applied::default()) };
+    let path = dir.join(file_name(manifest.active));
+    let bytes = read_active_file(&*open_active_file(disk, &path, OpenMode::Read)?, &path, manifest.active)?;
+    let last = manifest.segments.last().map(|segment| segment.last);
+    let kept = Kept::new(read_frames(&path, &bytes, &manifest, last, &mut Tables::default())?, &manifest);
+    let Stamp { index, term, .. } = kept.stamp;
+    Ok(Applied { position: LogPosition { index, term }, is_from_batch: index > kept.base_index() })
 }
 
 /// Opens the store: the MANIFEST, then the sealed segments that it names, then the active file. The result is written to a
@@ -226,7 +253,7 @@ fn read_active(store: &Store, manifest: &Manifest, sealed: &mut Vec<Segment>) ->
     }
     tail.remap(&active)?;
     let Stamp { seq, index, term, compact, .. } = kept.stamp;
-    let base_index = kept.frames.first().map_or(index, |checkpoint| checkpoint.stamp.index);
+    let base_index = kept.base_index();
     Ok(Tip {
         active: Arc::new(active),
         tail,
@@ -250,6 +277,27 @@ fn last_compaction(frames: &[Frame], sealed: i64) -> Option<LastCompaction> {
     (sealed <= before.unwrap_or(0)).then_some(LastCompaction { revision: compact?, before })
 }
 
+fn open_active_file(disk: &dyn Disk, path: &Path, mode: OpenMode) -> Result<Box<dyn DiskFile>, Error> {
+    match disk.open(path, mode) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Err(Error::Missing { file: path.to_owned() }),
+        result => result.map_err(Error::io(path, "open")),
+    }
+}
+
+fn read_active_file(file: &dyn DiskFile, path: &Path, id: u64) -> Result<Bytes, Error> {
+    let len = file.len().map_err(Error::io(path, "read the length"))?;
+    if len > MAX_FILE {
+        return Err(Error::corrupt(path, 0, format!("{len} bytes are too many for a segment")));
+    }
+    let mut bytes = vec![0; len as usize];
+    file.read_exact_at(&mut bytes, 0).map_err(Error::io(path, "read"))?;
+    let bytes = Bytes::from(bytes);
+    if check_header(path, &bytes, id)? != Content::Frames {
+        return Err(Error::corrupt(path, 12, "the active file holds no frames"));
+    }
+    Ok(bytes)
+}
+
 /// The active file before recovery.
 struct ActiveFile {
     id: u64,
@@ -263,10 +311,7 @@ struct ActiveFile {
 impl ActiveFile {
     fn read(store: &Store, id: u64) -> Result<Self, Error> {
         let path = store.path(id);
-        let file = match store.disk.open(&path, OpenMode::ReadWrite) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(Error::Missing { file: path }),
-            result => result.map_err(Error::io(&path, "open"))?,
-        };
+        let file = open_active_file(&*store.disk, &path, OpenMode::ReadWrite)?;
         let length = || file.len().map_err(Error::io(&path, "read the length"));
         let free = store.disk.free_bytes(&store.dir).map_err(Error::io(&store.dir, "measure the free space"))?;
         // There must also be space for the MANIFEST that names a copy.
@@ -274,16 +319,7 @@ impl ActiveFile {
         if is_reloaded {
             file.reload().map_err(Error::io(&path, "sync"))?;
         }
-        let len = length()?;
-        if len > MAX_FILE {
-            return Err(Error::corrupt(&path, 0, format!("{len} bytes are too many for a segment")));
-        }
-        let mut bytes = vec![0; len as usize];
-        file.read_exact_at(&mut bytes, 0).map_err(Error::io(&path, "read"))?;
-        let bytes = Bytes::from(bytes);
-        if check_header(&path, &bytes, id)? != Content::Frames {
-            return Err(Error::corrupt(&path, 12, "the active file holds no frames"));
-        }
+        let bytes = read_active_file(&*file, &path, id)?;
         Ok(Self { id, path, file: file.into(), bytes, is_reloaded })
     }
 
@@ -363,6 +399,11 @@ impl Kept {
         let certain = frames.len().saturating_sub(unclaimed).max(1);
         let uncertain = frames.get(certain).map_or(end, |frame| frame.start);
         Self { frames, stamp, last_read, end, uncertain, begun_before }
+    }
+
+    /// The raft index of the checkpoint.
+    fn base_index(&self) -> Index {
+        self.frames.first().map_or(self.stamp.index, |checkpoint| checkpoint.stamp.index)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads a log that is not open. Nothing is locked or changed.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dolmen_env::{Disk, OpenMode};
 use dolmen_proto::raftpb::{Entry, HardState};
@@ -53,17 +53,24 @@ impl Wal {
     /// `Io`. Damage is left for [`Wal::open`] to report.
     pub fn is_founding(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
         let names = names::list(disk, dir).context("list", dir)?;
-        let [name] = names[..] else { return Ok(false) };
-        if name.seq > 0 {
-            return Ok(false);
-        }
+        Ok(names.len() == 1 && Self::founding_segment(disk, dir)?.is_some())
+    }
+
+    /// The path of the oldest segment, if that alone would be a log that [`Wal::is_founding`].
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn founding_segment(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, WalError> {
+        let names = names::list(disk, dir).context("list", dir)?;
+        let Some(name) = names.first().filter(|name| name.seq == 0) else { return Ok(None) };
         let head = head(disk, &name.path(dir), BOOTSTRAP_BYTES)?;
         let mut offset = 0;
         loop {
             let found = match record::decode(&head, name.seq, offset) {
                 Ok(found) => found,
                 // If the log does not end here, it has more than the bootstrap entries, or they are incomplete.
-                Err(bad) => return Ok(matches!(bad, record::InvalidRecord::End | record::InvalidRecord::Zero)),
+                Err(record::InvalidRecord::End | record::InvalidRecord::Zero) => return Ok(Some(name.path(dir))),
+                Err(_) => return Ok(None),
             };
             let is_founding = match found.kind {
                 record::RecordKind::Entry => Entry::decode(found.data).map(|entry| entry.term <= 1),
@@ -72,10 +79,20 @@ impl Wal {
                 record::RecordKind::Crc | record::RecordKind::Metadata => Ok(true),
             };
             if !is_founding.unwrap_or(false) {
-                return Ok(false);
+                return Ok(None);
             }
             offset += found.frame_len;
         }
+    }
+
+    /// Whether etcd has begun the oldest segment. An import leaves no such segment, because it writes a new log.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn is_begun_by_etcd(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
+        let names = names::list(disk, dir).context("list", dir)?;
+        let Some(name) = names.first() else { return Ok(false) };
+        Ok(record::decode(&head(disk, &name.path(dir), HEAD_BYTES)?, name.seq, 0).is_ok_and(|first| first.foreign))
     }
 
     /// Returns the snapshot records that the hard state has committed, oldest first. Never empty for an intact log,
@@ -147,7 +164,7 @@ impl Wal {
             let tail = &recover::read(disk, &at.dir, last_segment, slots, &mut replay, OpenMode::Read)?;
             let Some(metadata) = replay.metadata else { return Ok(()) };
             let last = replay.last.max(tail.name.first.back(1));
-            identity::verify(disk, &at, slots, &ReadLog { segments, tail, metadata, last })
+            identity::verify(disk, &at, slots, &ReadLog { segments, tail, metadata, last, terms: &replay.terms })
         };
         match read(&slots) {
             Err(WalError::Corrupt { is_incomplete: true, .. }) => read(&Found::default()).map(|()| true),

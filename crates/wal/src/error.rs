@@ -9,6 +9,9 @@ const RESCUE: &str = ". Only the end of the log is missing, as in a copy of a ru
                       makes a single-member cluster from the remaining data. If the log has a disk of its own, first check \
                       that the right one is mounted";
 
+const OUTDATED: &str = ". If Dolmen 0.4.0 or earlier has last run on these files, the log may be intact: start that release \
+                        once more, stop it with SIGTERM, and upgrade again";
+
 /// Why the log cannot be opened or written. After any of these, this process cannot use the log.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
@@ -28,15 +31,17 @@ pub enum WalError {
         if *is_incomplete { RESCUE } else { "" }
     )]
     Corrupt { file: PathBuf, offset: u64, index: Index, what: String, is_incomplete: bool },
-    /// The slots prove that this is not the log that the member has written.
+    /// The slots prove that this is not the log that the member has written. `may_be_outdated`: unless an earlier release
+    /// has continued the log without them.
     #[error(
         "the log in {} is not the one that this member has written: {what}. It may lack votes and acknowledged writes, \
          so this member must not start from it. Check that the right disk is mounted or linked there. If the member's \
          own log is lost, remove the member from the cluster and add it again with an empty data directory; without a \
-         quorum, run `dolmen rescue DATA_DIR`",
-        dir.display()
+         quorum, run `dolmen rescue DATA_DIR`{}",
+        dir.display(),
+        if *may_be_outdated { OUTDATED } else { "" }
     )]
-    Replaced { dir: PathBuf, what: String },
+    Replaced { dir: PathBuf, what: String, may_be_outdated: bool },
     /// The slots are those of another member's log.
     #[error(
         "the log in {} belongs to {found}, but the data directory to {wanted}: check --wal-dir, and that the right disk is \

@@ -3,6 +3,9 @@
 //!
 //! A slot names a segment, an offset, and the chain of checksums there, which depends on every record since the log was
 //! created. Nothing below that offset is ever changed, and the segment is not removed before a later slot is durable.
+//!
+//! Releases up to 0.4.0 keep the slots of a separate log elsewhere, and continue the log without these: see
+//! [`is_outdated`].
 
 use dolmen_env::{Disk, OpenMode};
 use dolmen_types::Index;
@@ -12,8 +15,8 @@ use crate::error::WalError;
 use crate::location::Location;
 use crate::names::SegmentName;
 use crate::record;
-use crate::recover::{self, Tail};
-use crate::slots::Found;
+use crate::recover::{self, Tail, Terms};
+use crate::slots::{Acked, Found};
 
 /// A log that was read up to its end.
 pub(crate) struct ReadLog<'a> {
@@ -21,6 +24,7 @@ pub(crate) struct ReadLog<'a> {
     pub tail: &'a Tail,
     pub metadata: Metadata,
     pub last: Index,
+    pub terms: &'a Terms,
 }
 
 /// # Errors
@@ -29,7 +33,7 @@ pub(crate) fn verify(disk: &dyn Disk, at: &Location, slots: &Found, log: &ReadLo
     if !at.verifies_identity {
         return Ok(());
     }
-    let replaced = |what: String| Err(WalError::Replaced { dir: at.dir.clone(), what });
+    let replaced = |what, may_be_outdated| Err(WalError::Replaced { dir: at.dir.clone(), what, may_be_outdated });
     if let Some(owner) = slots.owner().filter(|owner| *owner != log.metadata) {
         return Err(WalError::OtherOwner { dir: at.dir.clone(), found: log.metadata, wanted: owner });
     }
@@ -37,11 +41,10 @@ pub(crate) fn verify(disk: &dyn Disk, at: &Location, slots: &Found, log: &ReadLo
     let Some(&name) = log.segments.iter().find(|name| name.seq == slot.seq) else {
         // Earlier releases may remove the segment that a slot names.
         let must_exist = slot.chain.is_some() && slots.is_intact();
-        if must_exist || log.last < slot.index {
-            return replaced(format!(
-                "it lacks segment {:016x}, which was durable up to index {}",
-                slot.seq, slot.index
-            ));
+        let may_be_outdated = at.legacy_slots().is_some() && log.segments.iter().all(|name| name.seq > slot.seq);
+        if (must_exist || log.last < slot.index) && !(may_be_outdated && is_outdated(&slot, at, log)) {
+            let what = format!("it lacks segment {:016x}, which was durable up to index {}", slot.seq, slot.index);
+            return replaced(what, may_be_outdated);
         }
         return Ok(());
     };
@@ -52,9 +55,19 @@ pub(crate) fn verify(disk: &dyn Disk, at: &Location, slots: &Found, log: &ReadLo
         chain_at(&bytes, name, slot.offset)
     };
     if chain.is_none() || slot.chain.is_some_and(|wanted| chain != Some(wanted)) {
-        return replaced(format!("{} does not have what was written up to index {}", name.file_name(), slot.index));
+        return replaced(
+            format!("{} does not have what was written up to index {}", name.file_name(), slot.index),
+            false,
+        );
     }
     Ok(())
+}
+
+/// Whether the member has continued this log without writing the slots: it was stopped in order with its store beyond them,
+/// and the log has that entry. After a crash, any store may be ahead of the slots, and the log of an earlier cluster with
+/// the same ids may have the same term there.
+fn is_outdated(slot: &Acked, at: &Location, log: &ReadLog<'_>) -> bool {
+    at.stopped_at.is_some_and(|stored| stored.index > slot.index && log.terms.of(stored.index) == Some(stored.term))
 }
 
 /// The chain of checksums after the record that ends at `offset`; `None` if no record ends there.

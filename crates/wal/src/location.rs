@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use dolmen_types::LogPosition;
+
 /// The paths of the two slots.
 pub(crate) type SlotPaths = [PathBuf; 2];
 
@@ -12,6 +14,8 @@ pub struct Location {
     pub(crate) slots: SlotPaths,
     /// Whether to check that the log is the one that the slots describe.
     pub(crate) verifies_identity: bool,
+    /// See [`Location::stopped_at`].
+    pub(crate) stopped_at: Option<LogPosition>,
 }
 
 impl Location {
@@ -19,12 +23,18 @@ impl Location {
     /// exchanged or reset.
     pub fn new(dir: &Path, slots_dir: &Path) -> Self {
         let slots = [0, 1].map(|slot| slots_dir.join(format!("acked-{slot}")));
-        Self { dir: dir.to_owned(), slots, verifies_identity: true }
+        Self { dir: dir.to_owned(), slots, verifies_identity: true, stopped_at: None }
     }
 
     /// For a log that is written without syncs. A power loss may then leave slots that no state of the log matches.
     pub fn unverified(self) -> Self {
         Self { verifies_identity: false, ..self }
+    }
+
+    /// For a member that was stopped in order, with a batch of its store at `position`. Such a stop writes a slot, so a
+    /// position beyond the slots shows that a release has run which keeps them elsewhere.
+    pub fn stopped_at(self, position: LogPosition) -> Self {
+        Self { stopped_at: Some(position), ..self }
     }
 
     /// Where releases up to 0.4.0 keep the slots, if that is another place.
@@ -36,7 +46,7 @@ impl Location {
 impl<P: AsRef<Path> + ?Sized> From<&P> for Location {
     fn from(dir: &P) -> Self {
         let dir = dir.as_ref();
-        Self { dir: dir.to_owned(), slots: beside(dir), verifies_identity: true }
+        Self { dir: dir.to_owned(), slots: beside(dir), verifies_identity: true, stopped_at: None }
     }
 }
 

@@ -100,7 +100,7 @@ pub(crate) struct Replay<'a> {
     /// Whether a snapshot record equal to `from` was found.
     pub matched: bool,
     pub last: Index,
-    terms: Terms,
+    pub terms: Terms,
 }
 
 impl Replay<'_> {
@@ -207,7 +207,7 @@ impl Replay<'_> {
 
 /// Terms of the entries read, stored as runs.
 #[derive(Default)]
-struct Terms {
+pub(crate) struct Terms {
     runs: Vec<LogPosition>,
     last: Index,
 }
@@ -226,7 +226,7 @@ impl Terms {
         self.last = index;
     }
 
-    fn of(&self, index: Index) -> Option<Term> {
+    pub fn of(&self, index: Index) -> Option<Term> {
         if index > self.last {
             return None;
         }
@@ -564,7 +564,7 @@ pub(crate) fn recover(
     let (Some(metadata), Some(metadata_bytes)) = (replay.metadata, replay.metadata_bytes.take()) else {
         return Err(corrupt(&tail.name.path(dir), tail.end, &replay, "no metadata at the head of the segment"));
     };
-    identity::verify(disk, at, slots, &ReadLog { segments, tail: &tail, metadata, last })?;
+    identity::verify(disk, at, slots, &ReadLog { segments, tail: &tail, metadata, last, terms: &replay.terms })?;
     let recovered = Recovered {
         metadata,
         hard_state: replay.hard_state,

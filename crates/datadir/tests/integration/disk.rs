@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use common::{PEER, SEGMENT, content, disk_of, options, put, snapshot_of};
-use dolmen_bolt::{MemorySource, TRAILER_LEN};
+use dolmen_bolt::MemorySource;
 use dolmen_datadir::{
     BranchOptions, ExportOptions, ImportError, ImportOptions, MigrateOptions, Moment, RestoreOptions, Silent,
     branch_on, defragment_on, export_on, import, migrate_on, remove_imported, restore_on,
@@ -18,10 +18,7 @@ use dolmen_env::{Disk, Fault, Mono, PowerLoss, SimDisk};
 use dolmen_machine::{Machine, Member, conf_state_json};
 use dolmen_mvcc::{KeyValueRef, RangeOptions};
 use dolmen_node::Layout;
-use dolmen_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestHeader,
-};
-use dolmen_proto::membershippb::ClusterMemberAttrSetRequest;
+use dolmen_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use dolmen_proto::raftpb::{ConfState, Entry, EntryType, HardState};
 use dolmen_revlog::Hint;
 use dolmen_types::{Index, KeyRange, LeaseId, LogPosition, MemberId, Revision, Term};
@@ -168,74 +165,6 @@ fn an_import_leaves_alone_what_is_not_etcds_in_a_log_directory() {
     remove_imported(&*disk, &layout, None).expect("a good disk");
     assert_eq!(disk.read_dir(Path::new("/w/dolmen")).expect("a good disk"), ["0000000000000000-0000000000000000.wal"]);
     check_imported(&disk, &layout);
-}
-
-/// A Dolmen member with its store at index 1 and its log at 4, on which etcd has run: it appended `requests` from index
-/// 5 on, and left the database `file`. Returns whether the next start moves that file aside.
-fn is_put_aside(requests: &[InternalRaftRequest], file: &[u8]) -> bool {
-    let disk = disk_of(&etcds_directory(1));
-    import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
-    let (mut wal, _) = Wal::open(disk.clone(), &layout().wal, LogPosition::new(1, 1), SEGMENT).expect("opens");
-    for (request, index) in requests.iter().zip(5..) {
-        let entry = Entry { term: 3, index, data: request.encode_to_vec().into(), ..Entry::default() };
-        wal.append(None, &[entry]).expect("appends");
-    }
-    wal.close().expect("closes");
-    disk.create_dir_all(&layout().snap()).expect("a good disk");
-    put(&*disk, "/d/member/snap/db", file);
-    assert_eq!(import(&disk, &import_options(layout()), &mut Silent).expect("nothing to import"), None);
-    let left = disk.read_dir(&layout().snap()).expect("a good disk");
-    assert_eq!(disk.read(&layout().snap().join(&left[0])).expect("a good disk"), file);
-    assert!(left == ["db"] || left == ["db.unused"], "{left:?}");
-    if requests.is_empty() {
-        check_imported(&disk, &layout());
-    }
-    left == ["db.unused"]
-}
-
-fn applied_to(index: u64) -> MemorySource {
-    let pair = ("consistent_index".into(), Bytes::copy_from_slice(&index.to_be_bytes()));
-    MemorySource::from([("meta".into(), [pair].into())])
-}
-
-fn file_of(database: &MemorySource) -> Vec<u8> {
-    let mut file = snapshot_of(database);
-    file.truncate(file.len() - TRAILER_LEN as usize);
-    file
-}
-
-#[test]
-fn the_database_of_an_etcd_is_put_aside_unless_it_has_served() {
-    let (own, other) = (0x8e9e_05c5_2164_694d, 0xaa);
-    let start_of = |member_id| InternalRaftRequest {
-        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest { member_id, member_attributes: None }),
-        ..InternalRaftRequest::default()
-    };
-    let put_through = |member: u64| InternalRaftRequest {
-        header: Some(RequestHeader { id: member << 48 | 1, ..RequestHeader::default() }),
-        put: Some(PutRequest { key: "k".into(), ..PutRequest::default() }),
-        ..InternalRaftRequest::default()
-    };
-    for (what, requests, applied, served) in [
-        ("it applied nothing", vec![], 0, false),
-        ("it stopped within our log", vec![], 3, false),
-        ("it stopped before its own start", vec![start_of(own), put_through(other)], 4, false),
-        ("it only followed others", vec![start_of(other), put_through(other)], 6, false),
-        ("our last write came before it", vec![put_through(own), start_of(own)], 5, false),
-        ("it applied its own start", vec![start_of(own)], 5, true),
-        ("its second start failed", vec![start_of(own), start_of(own)], 5, true),
-        ("it took a write before its first commit", vec![start_of(own), put_through(own)], 0, true),
-    ] {
-        assert_eq!(is_put_aside(&requests, &file_of(&applied_to(applied))), !served, "{what}");
-    }
-    assert!(is_put_aside(&[], &file_of(&MemorySource::new())));
-}
-
-#[test]
-fn a_database_from_elsewhere_is_not_put_aside() {
-    assert!(!is_put_aside(&[], &file_of(&applied_to(9))), "ahead of the log");
-    assert!(!is_put_aside(&[], &snapshot_of(&applied_to(3))), "a saved snapshot");
-    assert!(!is_put_aside(&[], b"no database"));
 }
 
 #[test]

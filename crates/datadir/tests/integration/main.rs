@@ -10,3 +10,4 @@ mod replace;
 mod restore;
 mod restored;
 mod stage;
+mod stray;

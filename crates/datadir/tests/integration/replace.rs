@@ -85,7 +85,7 @@ impl Setup {
 
     fn revert(self, sim: &SimDisk, copy: Option<&str>) -> Result<(), RevertError> {
         let options = RevertOptions { layout: self.layout(), copy: copy.map(str::to_owned) };
-        revert_on(&self.disk(sim), &options, &mut Silent).map(drop)
+        revert_on(&self.disk(sim), &options).map(drop)
     }
 
     fn is_blocked(self, sim: &SimDisk) -> bool {
@@ -361,4 +361,21 @@ fn a_mount_that_an_earlier_import_has_moved_is_recognized_and_kept() {
     Wal::remove_slots(&sim, LOG_MOUNTED.layout().log()).unwrap();
     assert_eq!(kind(LOG_MOUNTED), Some(Misplacement::RanOnOldLog));
     survivor_on(&LOG_MOUNTED.disk(&sim), Path::new("/d"), None).unwrap();
+}
+
+#[test]
+fn an_emptied_copy_does_not_make_a_later_mount_a_fault() {
+    let sim = PLAIN.imported();
+    sim.remove_dir_all(Path::new("/d/member.etcd/wal")).unwrap();
+    sim.create_dir_all(Path::new("/d/member.etcd/wal")).unwrap();
+    assert_eq!(misplaced(&*LOG_MOUNTED.disk(&sim), &LOG_MOUNTED.layout()), None);
+}
+
+#[test]
+fn an_export_does_not_drop_a_pending_rescue() {
+    let sim = PLAIN.imported();
+    let survivor = survivor_on(&PLAIN.disk(&sim), Path::new("/d"), None).unwrap();
+    survivor.rescue(&sim, survivor.counters()).unwrap();
+    assert!(matches!(PLAIN.export(&sim), Err(ExportError::RescuePending { .. })));
+    assert!(survivor_on(&PLAIN.disk(&sim), Path::new("/d"), None).unwrap().is_chosen);
 }

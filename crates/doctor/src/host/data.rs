@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dolmen_bolt::{BoltReader, Error};
-use dolmen_datadir::{Layout, Misplaced, misplaced};
+use dolmen_datadir::{Conflict, Layout, Misplaced, State, examine, misplaced};
 use dolmen_env::RealDisk;
 use dolmen_host::processes::{Holder, Process};
 use dolmen_host::{Local, host_root};
@@ -59,6 +59,10 @@ pub struct Data {
     pub others: Vec<OtherData>,
     /// What a migration by an earlier release has done to a mount or a link.
     pub misplaced: Option<Misplaced>,
+    /// The directory of a stopped member has both Dolmen's store and a database that a start would not set aside.
+    pub conflict: Option<Box<Conflict>>,
+    /// The log of a stopped member is older than its other files, or not its own.
+    pub has_wrong_log: bool,
 }
 
 pub struct OtherData {
@@ -106,16 +110,27 @@ impl Data {
         let unused = nearby(dir).into_iter().filter(|other| holder(other).is_none());
         let has_log = !log_files(&wal).is_empty();
         let is_listed = std::fs::read_dir(&wal).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
+        let layout = Layout::new(dir, Some(&wal));
         let mut data = Data {
             lacks_log: !has_log && is_listed,
             has_log,
             database_bytes: database.metadata().ok().map(|file| file.len()),
             is_from_dolmen: dir.join("member/store").exists(),
             holder: holder(dir),
-            misplaced: misplaced(&RealDisk, &Layout::new(dir, Some(&wal))),
+            misplaced: misplaced(&RealDisk, &layout),
             others: unused.map(|other| OtherData::examine(&other, dir)).collect(),
             ..Data::default()
         };
+        let is_log_known = setup.flag("wal-dir").is_empty() || setup.path("wal-dir").is_some();
+        if is_stopped && data.is_from_dolmen && data.holder.is_none() && is_log_known {
+            let is_unsynced = setup.flags.get("unsafe-no-fsync").is_some_and(|value| value != "false");
+            match examine(&RealDisk, &layout, is_unsynced) {
+                Ok(State::Conflict(conflict)) => data.conflict = Some(conflict),
+                Ok(state) => data.has_wrong_log = state.has_wrong_log(&RealDisk, &layout),
+                // The checks of permissions and volumes explain this.
+                Err(_) => {}
+            }
+        }
         data.damage = match data.read(&database, is_stopped) {
             Ok(()) | Err(Error::Io(_)) => None,
             Err(damage) => Some(damage.to_string()),
@@ -135,8 +150,7 @@ impl Data {
     }
 
     fn read(&mut self, database: &Path, checks: bool) -> Result<(), Error> {
-        // etcd treats an empty file as a new database. Next to a Dolmen store, the file is left over from starting etcd
-        // by mistake.
+        // etcd treats an empty file as a new database. Next to a Dolmen store, the file is not in use.
         if self.is_from_dolmen || self.database_bytes.is_none_or(|bytes| bytes == 0) {
             return Err(Error::Io(io::ErrorKind::NotFound.into()));
         }

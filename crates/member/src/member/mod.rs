@@ -119,7 +119,9 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<End, Failu
 
     data_dir::prepare(&*disk, &config.data_dir)?;
     statefulset::peer_ca::prepare(&config)?;
-    let mut ports = Ports::open(&config).map_err(|error| other_etcd::cannot_listen(error, &layout))?;
+    let ports = Ports::open(&config);
+    data_dir::hand_over_certificates(&config.data_dir);
+    let mut ports = ports.map_err(|error| other_etcd::cannot_listen(error, &layout))?;
     let mut registration = shadow::registration::listen(&config, &mut ports);
     let Ports { peer, client: clients, secrets, connection_limits } = ports;
     // Probes must see a live member while it waits for the others, or an orchestrator may kill it.
@@ -249,7 +251,7 @@ async fn identify(
     secrets: &TlsConfigs,
 ) -> Result<Identity, Failure> {
     restore::restore(config, disk, layout, startup_port, secrets.peer_client.clone()).await?;
-    bootstrap::import_etcd(config, disk, layout)?;
+    bootstrap::check_and_import(config, disk, layout, false)?;
     bootstrap::identify(config, disk, layout, startup_port, secrets.peer_client.clone()).await
 }
 

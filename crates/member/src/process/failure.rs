@@ -29,9 +29,7 @@ impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
         let (reason, of_data) = match &error {
             StartError::Wal(WalError::Corrupt { .. }) | StartError::MissingLog { .. } => (Reason::WalDamaged, true),
-            StartError::Wal(WalError::Replaced { .. } | WalError::OtherOwner { .. }) | StartError::OlderLog { .. } => {
-                (Reason::WrongWal, true)
-            }
+            error if error.is_wrong_log() => (Reason::WrongWal, true),
             StartError::Wal(WalError::Vanished { .. }) | StartError::MissingStore { .. } | StartError::Machine(_) => {
                 (Reason::DataDirectory, true)
             }
@@ -43,6 +41,9 @@ impl From<StartError> for Failure {
 
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {
+        if let ImportError::Member(error) = error {
+            return Self::from(*error);
+        }
         let of_data =
             matches!(error, ImportError::Wal(_) | ImportError::Database { .. } | ImportError::LogOfDolmen { .. });
         let mut text = format!("cannot import the etcd data directory: {}", explained(&error));

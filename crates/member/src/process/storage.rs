@@ -1,10 +1,11 @@
 //! The real disk that a member writes to, with its ballast (a file that reserves space for when the disk is full).
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use dolmen_env::{AnchoredDisk, Attachment, BallastDisk, Disk, RealDisk, ShortageHandler};
+use dolmen_env::{AnchoredDisk, Attachment, BallastDisk, Disk, OwnerKeepingDisk, RealDisk, ShortageHandler};
 use dolmen_node::{BALLAST_BYTES, Layout};
 use tokio::sync::Notify;
 
@@ -50,6 +51,8 @@ impl Storage {
     pub fn new(layout: Layout, is_unsynced: bool) -> Self {
         let files = AnchoredDisk::default();
         let disk: Arc<dyn Disk> = if is_unsynced { Arc::new(Unsynced(files.clone())) } else { Arc::new(files.clone()) };
+        let data_dir = layout.member.parent().unwrap_or(&layout.member);
+        let disk = Arc::new(OwnerKeepingDisk::new(disk, data_dir, &layout.wal));
         let shortage = Arc::<Shortage>::default();
         let ballasts = layout.needed_ballasts(RealDisk.attachment(&layout.wal).unwrap_or(Attachment::Plain));
         let disk = Arc::new(BallastDisk::new(disk, ballasts, BALLAST_BYTES, shortage.clone()));
@@ -58,12 +61,12 @@ impl Storage {
 
     /// From now on, reaches the member's files through their open directories.
     pub fn anchor(&self) {
-        self.files.anchor([self.layout.member.clone(), self.layout.store(), self.layout.wal.clone()]);
+        self.files.anchor([self.layout.member.clone(), self.layout.store(), self.layout.wal.clone()], is_pinned);
     }
 
     /// Reaches files by their paths again, for work on the directories themselves.
     pub fn release_anchors(&self) {
-        self.files.anchor([]);
+        self.files.anchor([], is_pinned);
     }
 
     /// On Btrfs, a write can fail although its space was allocated, and then ends the process. So a start on a full
@@ -97,4 +100,9 @@ impl Storage {
     pub async fn changed(&self) {
         self.shortage.changed.notified().await;
     }
+}
+
+/// Whether a file has data, and may be neither open nor mapped. The MANIFEST is written under a temporary name.
+fn is_pinned(path: &Path) -> bool {
+    path.file_stem().is_some_and(|stem| stem == "MANIFEST") || path.extension().is_some_and(|it| it == "wal")
 }

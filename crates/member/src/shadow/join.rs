@@ -15,10 +15,10 @@ use dolmen_transport::{PeerClient, Transport};
 use dolmen_types::{Index, MemberId};
 
 use super::{Shadow, explain, preflight, report};
-use crate::config::{Config, machine_config};
+use crate::config::Config;
 use crate::peers::DIAL_TIMEOUT;
 use crate::process::failure::Failure;
-use crate::startup::bootstrap::Identity;
+use crate::startup::bootstrap::{self, Identity};
 
 /// How long the leader may take to connect to a new shadow.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,6 +59,10 @@ impl Shadow {
         tls: Option<ClientTls>,
     ) -> Result<Option<Identity>, Failure> {
         let is_initialized = dolmen_node::is_initialized(&RealDisk, layout)?;
+        // A shadow imports nothing, and has its own words for a directory without a log.
+        if is_initialized && !dolmen_revlog::is_absent(&RealDisk, &layout.store()) {
+            bootstrap::check_and_import(config, &dolmen_datadir::disk_of_member(layout), layout, false)?;
+        }
         let own = is_initialized.then(|| dolmen_node::identity(&RealDisk, layout)).transpose()?;
         if self.settings.peer_url.is_none() {
             return self.identify_client(config, own.map(|own| own.cluster_id)).await.map_err(refused);
@@ -67,7 +71,7 @@ impl Shadow {
             return self.resume(config, own).await.map_err(refused);
         }
         // A join that fails deletes the store and the received snapshots, so there must be none from before.
-        if has_data(config, layout)? {
+        if has_data(layout)? {
             return Err(refused(format!(
                 "{} has data, but {} has no log: mount the log's disk, or use an empty --data-dir to join again",
                 layout.member.display(),
@@ -221,12 +225,11 @@ impl Shadow {
 }
 
 /// Whether a directory without a log has more than an interrupted first start leaves.
-fn has_data(config: &Config, layout: &Layout) -> Result<bool, StartError> {
+fn has_data(layout: &Layout) -> Result<bool, StartError> {
     if RealDisk.read_dir(&layout.snap()).is_ok_and(|names| !names.is_empty()) {
         return Ok(true);
     }
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    Ok(dolmen_node::applied_index(&disk, layout, machine_config(config))? > Index::ZERO)
+    Ok(dolmen_node::stored(&RealDisk, layout)?.position.index > Index::ZERO)
 }
 
 /// Deletes the files that a join has written. Only directories that are then empty go too.

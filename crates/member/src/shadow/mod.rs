@@ -80,7 +80,7 @@ impl Shadow {
             ..report::load(&report_file)
         };
         let disk = AnchoredDisk::default();
-        disk.anchor([config.data_dir.clone()]);
+        disk.anchor([config.data_dir.clone()], |_| false);
         Ok(Some(Arc::new(Self {
             settings,
             dir: config.data_dir.clone(),

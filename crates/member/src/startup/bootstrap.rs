@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dolmen_datadir::{ImportOptions, Imported, Level, Report};
+use dolmen_cli::shell;
+use dolmen_datadir::{ImportError, ImportOptions, Imported, Level, Report};
 use dolmen_env::Disk;
+use dolmen_host::start_failure::Reason;
 use dolmen_machine::Member;
 use dolmen_net::ClientTls;
 use dolmen_node::first_start::{self, Answer, Newcomer, Past, Refusal, Roster, Verdict};
@@ -17,7 +19,7 @@ use super::messages::refused;
 use super::names::{JoinCheck, check_own_urls};
 use super::poll::{Founding, MAX_PAUSE, PolledMember, ask, ask_all, founder_report, given, reports};
 use super::restore_tokens::Restored;
-use super::{force_new_cluster, misplaced, other_etcd};
+use super::{force_new_cluster, misplaced, other_etcd, restore};
 use crate::config::{Config, machine_config, own_urls};
 use crate::peers::DIAL_TIMEOUT;
 use crate::process::failure::Failure;
@@ -26,15 +28,41 @@ use crate::services::cluster_version;
 /// How long to wait for a member that may run a cluster before creating another from a backup.
 const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Imports the data of an etcd from the data directory, if there is any.
-pub fn import_etcd(config: &Config, disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Option<Imported>, Failure> {
-    misplaced::refuse_covered_log(config, &**disk, layout)?;
+/// Refuses a data directory that the member must not start on, without changing it, or imports it if it is etcd's.
+/// `may_be_copy`: see [`ImportOptions::may_be_copy`].
+pub fn check_and_import(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    layout: &Layout,
+    may_be_copy: bool,
+) -> Result<Option<Imported>, Failure> {
     let options = ImportOptions {
         drops_v2: config.drops_v2,
         removes_restored: config.keep_imported != Some(true),
+        is_unsynced: config.unsafe_no_sync,
+        forces_new_cluster: config.force_new_cluster,
+        may_be_copy,
         ..ImportOptions::new(layout.clone())
     };
-    Ok(dolmen_datadir::import(disk, &options, &mut Logged)?)
+    dolmen_datadir::import(disk, &options, &mut Logged).map_err(|error| match error {
+        ImportError::Covered(found) => misplaced::covered_log(config, &found),
+        ImportError::Conflict(conflict) => {
+            let ways_out = conflict.ways_out(&shell::quote, &restore_flags(config));
+            Failure::new(Reason::DataDirectory, format!("{}. Nothing was changed. {ways_out}", conflict.problem()))
+        }
+        error => error.into(),
+    })
+}
+
+/// The flags with which a restore makes this member.
+fn restore_flags(config: &Config) -> String {
+    let options = restore::options(config);
+    shell::join(&[
+        format!("--name={}", options.name),
+        format!("--initial-cluster={}", options.initial_cluster),
+        format!("--initial-cluster-token={}", options.initial_cluster_token),
+        format!("--initial-advertise-peer-urls={}", options.initial_advertise_peer_urls.join(",")),
+    ])
 }
 
 /// Imports a directory in etcd's format that this member has just written.

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use dolmen_env::Disk;
+use dolmen_env::{Disk, inherit_owner};
 
 use crate::config::{shadow, statefulset};
 use crate::process::failure::Failure;
@@ -27,6 +27,17 @@ pub fn prepare(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
         tracing::warn!(filename, data_dir = %dir.display(), "found invalid file under data directory");
     }
     Ok(())
+}
+
+/// Gives the certificates that root has generated to the owner of the data directory.
+pub fn hand_over_certificates(data_dir: &Path) {
+    let entries = |dir: &Path| dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let fixtures = data_dir.join("fixtures");
+    inherit_owner(&fixtures);
+    for folder in entries(&fixtures) {
+        inherit_owner(&folder);
+        entries(&folder).for_each(|file| inherit_owner(&file));
+    }
 }
 
 /// etcd's message for a directory whose mode is not 0700.

@@ -1,7 +1,7 @@
 //! Reports a member that the import of an earlier release has taken off its disk: see [`dolmen_datadir::misplaced`].
 
 use dolmen_datadir::{Misplaced, Misplacement};
-use dolmen_env::{Disk, RealDisk};
+use dolmen_env::RealDisk;
 use dolmen_host::start_failure;
 use dolmen_node::Layout;
 use dolmen_types::conditions::{Condition, Kind, Reason};
@@ -9,17 +9,9 @@ use dolmen_types::conditions::{Condition, Kind, Reason};
 use crate::config::Config;
 use crate::process::failure::{EXIT_DATA, Failure};
 
-/// Refuses to start while the member's log is covered, also for a rescue: that log has writes that the visible one lacks.
-///
-/// # Errors
-/// A message with the command that repairs this.
-pub fn refuse_covered_log(config: &Config, disk: &dyn Disk, layout: &Layout) -> Result<(), Failure> {
-    match dolmen_datadir::misplaced(disk, layout).filter(|found| found.kind == Misplacement::Covered) {
-        Some(found) => {
-            Err(Failure { reason: start_failure::Reason::WrongWal, text: describe(config, &found), code: EXIT_DATA })
-        }
-        None => Ok(()),
-    }
+/// The refusal of a member whose log is covered, also in a rescue: that log has writes that the visible one lacks.
+pub fn covered_log(config: &Config, found: &Misplaced) -> Failure {
+    Failure { reason: start_failure::Reason::WrongWal, text: describe(config, found), code: EXIT_DATA }
 }
 
 /// Logs what is wrong with a member that has started, and returns it as a condition.

@@ -14,7 +14,7 @@ use dolmen_backup::{Error, LastGood, Recovery, Site, Summary, Token, Wanted, pla
 use dolmen_cli::moment;
 use dolmen_cli::redact::without_keys;
 use dolmen_datadir::{Format, PlaceError, RestoreError, RestoreOptions, Staged, Target, has_member};
-use dolmen_env::{Disk, RealDisk};
+use dolmen_env::Disk;
 use dolmen_host::start_failure::Reason;
 use dolmen_net::ClientTls;
 use dolmen_node::Layout;
@@ -251,7 +251,11 @@ impl Prepared {
         let warn = |warning: &str| tracing::warn!(repository, warning, "the backup being restored has a warning");
         state.warnings.iter().chain(&lost_writes).chain(&outdated_token).for_each(|warning| warn(warning));
         let source = recovery.source(request, &|_| (), &warn);
-        let staged = Target::on(Arc::new(RealDisk), options).stage(&source, Format::Store, &mut Logged);
+        let staged = Target::on(dolmen_datadir::disk_of_member(&options.layout()), options).stage(
+            &source,
+            Format::Store,
+            &mut Logged,
+        );
         let staged = staged.map_err(|error| explain(site, &error))?;
         Ok(Self { token, cluster_id: staged.cluster_id, repository: repository.to_owned(), staged })
     }

@@ -1,6 +1,7 @@
 //! Notices that the previous process did not shut down cleanly, by a file that exists while a member runs.
 //!
-//! The file lists the times of recent unclean starts. It only informs: it is not synced, and errors are ignored.
+//! The file lists the times of recent unclean starts. It is not synced, and errors are ignored. While it exists, a start
+//! takes no slot of the log for outdated (`crates/wal/src/identity.rs`).
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use dolmen_types::conditions::{Condition, Kind};
 const MAX_STARTS: usize = 100;
 
 fn path(data_dir: &Path) -> PathBuf {
-    data_dir.join("member/running")
+    dolmen_node::Layout::new(data_dir, None).run_marker()
 }
 
 /// Creates the file, and returns a condition if it existed. `now`: milliseconds since 1970.
@@ -36,6 +37,7 @@ fn write(path: &Path, starts: &[i64]) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
 
     let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    dolmen_env::inherit_owner(path);
     starts.iter().try_for_each(|time| writeln!(file, "{time}"))
 }
 

@@ -35,6 +35,12 @@ pub struct Copied<'a> {
 }
 
 impl<'a> Copied<'a> {
+    /// Whether an earlier start has found that the volume's member belongs to this pod.
+    pub fn is_ruled_out(pod: &Pod) -> bool {
+        let (volume, url) = (&pod.volume, pod.set.url(pod.set.ordinal).to_string());
+        dolmen_node::identity(&*volume.disk, &volume.layout).is_ok_and(|own| volume.is_verified(own.member_id, &url))
+    }
+
     /// `None` if the volume is empty, or belongs to this pod.
     ///
     /// # Errors

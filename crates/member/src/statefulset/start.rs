@@ -5,7 +5,7 @@ use std::time::Duration;
 use dolmen_datadir::Imported;
 use dolmen_machine::Member;
 use dolmen_node::first_start::{self, Past};
-use dolmen_node::{Bootstrap, PeerAddress, StartError, cluster_id, member_id};
+use dolmen_node::{Bootstrap, PeerAddress, cluster_id, member_id};
 use dolmen_statefulset::start::{self, Start};
 use dolmen_statefulset::{MAX_PODS, Nonce, Record, Report};
 use dolmen_transport::StartupPort;
@@ -47,7 +47,7 @@ pub async fn identify(
         pod.volume.remove_unfinished_restore()?;
     }
     pod.volume.end_fork()?;
-    bootstrap::import_etcd(config, disk, layout)?;
+    bootstrap::check_and_import(config, disk, layout, !Copied::is_ruled_out(pod))?;
     if let Some(copied) = Copied::detect(pod, config)? {
         copied.wait_for_fork(startup_port).await?;
         if let Some(forked) = bootstrap::import(disk, layout)? {
@@ -63,11 +63,6 @@ pub async fn identify(
             ));
         }
         return Ok((resume(pod, config, record.as_ref())?, None));
-    }
-    // A store without its log is damaged data, not an empty volume.
-    let applied = dolmen_node::applied_index(disk, layout, machine_config(config))?;
-    if applied.get() > 0 {
-        return Err(StartError::MissingLog { applied, dir: layout.wal.clone() }.into());
     }
     let started = Empty { pod, config, prepared: None }.run(startup_port).await;
     pod.announce(startup_port, Report::Other);

@@ -525,6 +525,9 @@ fn a_log_that_is_older_than_the_store_is_refused() {
     // The log is shorter than the store, or longer.
     for tail in [2, 40] {
         let disk = with_older_log(tail);
+        let layout = dolmen_node::Layout::new(Path::new("/data"), None);
+        assert!(matches!(dolmen_node::check(&disk, &layout, false), Err(StartError::OlderLog { .. })));
+        dolmen_node::check(&disk, &layout, true).expect("without syncs, a store may be ahead");
         for _ in 0..2 {
             let refused = start(1, &disk).map(drop).expect_err("it lacks acknowledged entries");
             let StartError::OlderLog { applied, .. } = refused else { panic!("{refused}") };

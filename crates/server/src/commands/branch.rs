@@ -76,7 +76,7 @@ fn run(call: &Call) -> Result<(), Failure> {
 fn branch_with_retry(options: &BranchOptions) -> Result<Branched, BranchError> {
     let begin = RealClock::mono();
     loop {
-        match branch(options) {
+        match branch(options, &mut Warnings) {
             Err(BranchError::TooLate { .. }) if RealClock::mono().since(begin) < REVISION_TIMEOUT_NANOS => {
                 std::thread::sleep(RETRY_INTERVAL)
             }

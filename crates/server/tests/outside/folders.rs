@@ -97,7 +97,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Every file below a directory, and what is in it.
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a directory").flatten() {
         let path = entry.path();
@@ -110,17 +110,11 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Those of one folder.
-fn below(mut files: BTreeMap<PathBuf, Vec<u8>>, folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    files.retain(|path, _| path.starts_with(folder));
-    files
-}
-
-/// Asserts that every file is as it was.
-fn untouched(before: &BTreeMap<PathBuf, Vec<u8>>, dir: &Path) {
+/// Asserts that every file is as it was, and that there is no new one.
+pub fn untouched(before: &BTreeMap<PathBuf, Vec<u8>>, dir: &Path) {
     let after = contents(dir);
-    for (path, bytes) in before {
-        assert!(after.get(path) == Some(bytes), "{} was changed", path.display());
+    for path in before.keys().chain(after.keys()) {
+        assert!(after.get(path) == before.get(path), "{} was changed", path.display());
     }
 }
 
@@ -183,8 +177,6 @@ fn damaged_directories_are_refused_and_not_touched() {
         let before = contents(&dir);
         let error = Start::on(&dir).spawn().refusal().exits(DAMAGED).names(file).stderr;
         golden.text(name, &if name.contains("log") { without_numbers(&error) } else { error });
-        // A store is opened, and loses what stands behind its last batch, before the log is looked at.
-        let before = if name.contains("log") { below(before, &dir.join("member/wal")) } else { before };
         untouched(&before, &dir);
     }
     // Whoever undoes the harm has lost nothing.
@@ -306,9 +298,9 @@ fn a_directory_of_etcd_is_taken_over_whole_or_refused() {
     copy(&of_etcd, &half);
     let db = half.join("member/snap/db");
     cut(&db, fs::metadata(&db).expect("a file").len() / 2);
-    let before = contents(&half);
+    let before = contents(&half.join("member"));
     refused(&half, DAMAGED, &["member/snap/db is not a valid etcd database", "restore a snapshot"]);
-    untouched(&before, &half);
+    untouched(&before, &half.join("member"));
 
     let mut server = Start::on(&of_etcd).spawn();
     server.wait_until_ready();

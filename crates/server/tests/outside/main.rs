@@ -13,6 +13,7 @@ mod backup_losses;
 mod backup_space;
 mod backup_timelines;
 mod backups;
+mod checked_starts;
 mod compat;
 mod credentials;
 mod disconnects;

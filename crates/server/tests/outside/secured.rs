@@ -174,6 +174,10 @@ fn a_restore_takes_the_settings_of_the_local_member() {
     let members = "--initial-cluster m1=https://127.0.0.1:1,m2=https://127.0.0.1:2";
     machine.run(&format!("{restore} {members} --data-dir other")).ok().names("m2=");
     machine.run(&format!("dolmen restore latest --plan --local {members}")).names("absent");
+
+    // The file with the public key was lost with the data.
+    machine.write("etc/default/dolmen", &format!("{settings}ETCD_BACKUP_REPO=absent?encrypt-to=/lost/backup.pub\n"));
+    machine.run("dolmen restore latest --plan --local").names("absent").omits("backup.pub");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use dolmen_cli::{Args, Call, Command, Failure, Flag, print, shell};
 use dolmen_datadir::{EtcdCopy, RevertOptions, revert};
 use dolmen_env::RealDisk;
 
-use super::datadir::{ProgressReporter, with_causes};
+use super::datadir::with_causes;
 use super::export::{DATA_DIR, WAL_DIR, given, layout, print_replaced};
 use super::failed;
 
@@ -44,7 +44,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         ));
         return Ok(());
     }
-    let reverted = revert(&options, &mut ProgressReporter::new("reverting", "datadir/revert"));
+    let reverted = revert(&options);
     print_replaced(&reverted.map_err(|error| failed(with_causes(&error)))?);
     Ok(())
 }

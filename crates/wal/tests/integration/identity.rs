@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use dolmen_env::{Disk, Fault, OpenMode, PowerLoss, SimDisk};
-use dolmen_types::{Index, MemberId};
+use dolmen_types::{Index, LogPosition, MemberId};
 use dolmen_wal::{Location, Metadata, Wal, WalError};
 
 use crate::common::{IDS, OPTIONS, arc, entries, new_disk, snapshot, state};
@@ -179,4 +179,33 @@ fn an_earlier_release_may_continue_a_separate_log() {
 fn another_log_is_refused_if_none_of_its_records_ends_at_the_slot() {
     let own = log_of(IDS, 1, 10);
     assert_refused(&own, &log_of(IDS, 1, 1000), "one long entry");
+}
+
+#[test]
+fn outdated_slots_admit_only_a_log_that_has_a_later_batch_of_the_store() {
+    let disk = log_of(IDS, 5, 30);
+    // An earlier release continues the log, and its own slots are lost with its container.
+    let mut wal = open(&disk, LOG.into()).unwrap();
+    extend(&mut wal, 100, 300);
+    wal.close().unwrap();
+    Wal::remove_slots(&disk, LOG).unwrap();
+    let stopped_at = |index, term| location().stopped_at(LogPosition::new(index, term));
+    for at in [location(), stopped_at(5, 2), stopped_at(105, 3), stopped_at(106, 2)] {
+        let refused = open(&disk, at.clone()).map(drop);
+        assert!(matches!(refused, Err(WalError::Replaced { may_be_outdated: true, .. })), "{at:?}: {refused:?}");
+    }
+    let of_other_member = disk.fork(1);
+    put_log(&of_other_member, &log_of(Metadata { cluster_id: 1, ..IDS }, 105, 300));
+    assert!(matches!(open(&of_other_member, stopped_at(105, 2)), Err(WalError::OtherOwner { .. })));
+
+    assert_eq!(open(&disk, stopped_at(105, 2)).unwrap().last_index(), Index::new(105));
+    open(&disk, location()).expect("the slots are renewed");
+}
+
+#[test]
+fn a_batch_of_the_store_does_not_outweigh_the_chain() {
+    let disk = log_of(IDS, 5, 30);
+    put_log(&disk, &log_of(IDS, 9, 30 + 1));
+    let refused = open(&disk, location().stopped_at(LogPosition::new(9, 2))).map(drop);
+    assert!(matches!(refused, Err(WalError::Replaced { may_be_outdated: false, .. })), "{refused:?}");
 }

@@ -107,6 +107,16 @@ pub fn version(host: &Host) -> Option<Verdict> {
     Some(host.fail(problem).fix(host.then_start(step)))
 }
 
+pub fn conflict(host: &Host) -> Option<Verdict> {
+    let conflict = host.local.data.conflict.as_ref()?;
+    let names = ["name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+    let flags: Vec<String> =
+        names.iter().filter_map(|name| Some(format!("--{name}={}", host.setup.flags.get(*name)?))).collect();
+    let verdict = host.fail(format!("cannot start, because {} has two sets of data", host.data_dir()));
+    let ways_out = conflict.ways_out(&shell::quote, &shell::join(&flags));
+    Some(verdict.evidence([conflict.problem()]).fix(host.then_start(ways_out)))
+}
+
 pub fn damaged(host: &Host) -> Option<Verdict> {
     let (data, dir) = (&host.local.data, host.data_dir());
     // Salvage cannot tell that a whole database has other data than the cluster.

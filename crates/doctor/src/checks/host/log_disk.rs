@@ -17,9 +17,9 @@ pub fn covered(host: &Host) -> Option<Verdict> {
     Some(with_repair(host, found, host.fail("cannot start, because a disk covers its write-ahead log")))
 }
 
-/// The cause of a member that is down: it has refused an intact log.
+/// The cause of a member that is down: it has refused an intact log, or would.
 pub fn refused(host: &Host) -> Option<Verdict> {
-    if !host.failed_for(start_failure::Reason::WrongWal, &[]) {
+    if !host.local.data.has_wrong_log && !host.failed_for(start_failure::Reason::WrongWal, &[]) {
         return None;
     }
     let wal = host.wal_dir();

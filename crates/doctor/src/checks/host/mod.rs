@@ -59,6 +59,7 @@ const OBSTACLES: &[(&[State], Cause)] = &[
     (DOWN, supervisor::limits),
     (DOWN, log_disk::refused),
     (DOWN, data::version),
+    (DOWN, data::conflict),
     (ANY, membership::copied),
     (ANY, membership::other_cluster),
     (&[State::Working], membership::alone),

@@ -1,6 +1,6 @@
 //! `restore --local`: takes the flags that describe the member from its settings on this machine.
 
-use dolmen_backup::{LATEST, Wanted};
+use dolmen_backup::{LATEST, Wanted, take_option};
 use dolmen_cli::{Call, Failure, escape, note};
 use dolmen_host::Local;
 
@@ -30,7 +30,7 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
             .hint(format!("add --{flag}")));
     }
     let mut flags = MEMBER_FLAGS.map(|flag| (flag, member.flag(flag).to_owned())).to_vec();
-    flags.extend(repository(call, &member).map(|url| ("repo", url.to_owned())));
+    flags.extend(repository(call, &member).map(|url| ("repo", url)));
     flags.retain(|(_, value)| !value.is_empty());
     let call = call.with_flags(&flags)?;
     let call = call.with_flags(&[("initial-cluster", single_member(&call))])?;
@@ -56,12 +56,13 @@ fn is_unknown(member: &Local, flag: &str) -> bool {
 }
 
 /// The member's first repository, unless the argument may be a snapshot file. A pod's paths are not this machine's.
-fn repository<'a>(call: &Call, member: &'a Local) -> Option<&'a str> {
+/// A restore encrypts nothing, so it leaves out the public keys, whose files may be lost with the data.
+fn repository(call: &Call, member: &Local) -> Option<String> {
     let word = call.args().first().map_or(LATEST, String::as_str);
     if member.pod().is_some() || matches!(Wanted::of_word(word), Ok(Wanted::Base(_))) {
         return None;
     }
-    member.flag("backup-repo").split(',').next().map(str::trim)
+    member.flag("backup-repo").split(',').next().map(|url| take_option(url.trim(), "encrypt-to").0)
 }
 
 /// The server's default for `--initial-cluster`.

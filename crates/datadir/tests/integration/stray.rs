@@ -1,0 +1,140 @@
+//! A database of etcd beside a store: it is set aside only with proof, and otherwise no file changes.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use dolmen_bolt::{MemorySource, TRAILER_LEN};
+use dolmen_datadir::{ImportError, Silent, import};
+use dolmen_env::{Disk, Mono, SimDisk};
+use dolmen_node::Layout;
+use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
+use dolmen_proto::membershippb::ClusterMemberAttrSetRequest;
+use dolmen_proto::mvccpb::KeyValue;
+use dolmen_proto::raftpb::{Entry, HardState};
+use dolmen_revlog::Hint;
+use dolmen_types::{MemberId, Revision};
+use dolmen_wal::{Metadata, Wal};
+use prost::Message;
+
+use crate::common::{SEGMENT, disk_of, put, snapshot_of};
+use crate::disk::{files, import_options, machine};
+
+const OWN: u64 = 0x8e9e_05c5_2164_694d;
+const OTHER: u64 = 0xaa;
+const TERM: u64 = 3;
+
+fn layout() -> Layout {
+    Layout::new(Path::new("/d"), None)
+}
+
+fn start_of(member_id: u64) -> InternalRaftRequest {
+    InternalRaftRequest {
+        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest { member_id, member_attributes: None }),
+        ..InternalRaftRequest::default()
+    }
+}
+
+fn put_through(member: u64) -> InternalRaftRequest {
+    InternalRaftRequest {
+        header: Some(RequestHeader { id: member << 48 | 1, ..RequestHeader::default() }),
+        put: Some(PutRequest { key: "k".into(), value: "logged".into(), ..PutRequest::default() }),
+        ..InternalRaftRequest::default()
+    }
+}
+
+/// A member with its store at index 1, and its log at 4. An etcd has appended `requests` from index 5 on.
+fn member(requests: &[InternalRaftRequest]) -> SimDisk {
+    let sim = SimDisk::new(1);
+    let disk = disk_of(&sim);
+    disk.create_dir_all(&layout().snap()).unwrap();
+    let metadata = Metadata { node_id: MemberId::new(OWN).unwrap(), cluster_id: 1 };
+    let mut wal = Wal::create(disk.clone(), layout().log(), metadata, SEGMENT).unwrap();
+    let first = Entry { term: 1, index: 1, ..Entry::default() };
+    let later = [OTHER; 3].map(put_through).into_iter().chain(requests.iter().cloned()).zip(2..);
+    let later =
+        later.map(|(it, index)| Entry { term: TERM, index, data: it.encode_to_vec().into(), ..Entry::default() });
+    let entries: Vec<Entry> = [first.clone()].into_iter().chain(later).collect();
+    wal.append(Some(&HardState { term: TERM, vote: OWN, commit: 4 }), &entries).unwrap();
+    wal.close().unwrap();
+    let mut store = machine(&disk, &layout().store());
+    store.apply(&first, Mono::default()).unwrap();
+    store.commit();
+    while let Some(job) = store.store_mut().log().next_job(Mono::default(), Hint::Sync) {
+        store.store_mut().log().finish_job(job.run().unwrap());
+    }
+    sim
+}
+
+/// Whether a start moves the database `file` aside. Nothing else may change.
+fn is_put_aside(sim: &SimDisk, file: &[u8]) -> bool {
+    put(sim, "/d/member/snap/db", file);
+    let mut expected = files(sim, Path::new("/d"));
+    let is_put_aside = match import(&disk_of(sim), &import_options(layout()), &mut Silent) {
+        Ok(None) => true,
+        Err(ImportError::Conflict(_)) => false,
+        other => panic!("{other:?}"),
+    };
+    if is_put_aside {
+        expected.remove(&layout().snap().join("db"));
+        expected.insert(layout().snap().join("db.unused"), file.to_vec());
+    }
+    assert!(files(sim, Path::new("/d")) == expected);
+    is_put_aside
+}
+
+/// A database at a position, with a value of the key `k`.
+fn database(index: u64, term: u64, value: Option<&'static str>) -> MemorySource {
+    let number = |name: &'static str, number: u64| (name.into(), Bytes::copy_from_slice(&number.to_be_bytes()));
+    let record = |value: &'static str| {
+        let (key, len) = Revision::new(2, 0).to_bolt_key(false);
+        let record = KeyValue { key: "k".into(), value: value.into(), ..KeyValue::default() };
+        (Bytes::copy_from_slice(&key[..len]), record.encode_to_vec().into())
+    };
+    MemorySource::from([
+        ("meta".into(), [number("consistent_index", index), number("term", term)].into()),
+        ("key".into(), value.map(record).into_iter().collect()),
+    ])
+}
+
+fn file_of(database: &MemorySource) -> Vec<u8> {
+    let mut file = snapshot_of(database);
+    file.truncate(file.len() - TRAILER_LEN as usize);
+    file
+}
+
+#[test]
+fn the_database_of_an_etcd_is_put_aside_unless_it_has_served() {
+    for (what, requests, applied, served) in [
+        ("it applied nothing", vec![], 0, false),
+        ("it stopped within our log", vec![], 3, false),
+        ("it stopped before its own start", vec![start_of(OWN), put_through(OTHER)], 4, false),
+        ("it only followed others", vec![start_of(OTHER), put_through(OTHER)], 6, false),
+        ("our last write came before it", vec![put_through(OWN), start_of(OWN)], 5, false),
+        ("it applied its own start", vec![start_of(OWN)], 5, true),
+        ("its second start failed", vec![start_of(OWN), start_of(OWN)], 5, true),
+        ("it took a write before its first commit", vec![start_of(OWN), put_through(OWN)], 0, true),
+    ] {
+        let left = if applied == 0 { database(0, 0, None) } else { database(applied, TERM, Some("logged")) };
+        assert_eq!(is_put_aside(&member(&requests), &file_of(&left)), !served, "{what}");
+    }
+    assert!(is_put_aside(&member(&[]), &file_of(&MemorySource::new())));
+    assert!(is_put_aside(&member(&[]), &file_of(&database(1, 1, None))), "it stopped after the founding");
+}
+
+#[test]
+fn a_database_from_elsewhere_is_not_put_aside() {
+    for (what, file) in [
+        ("ahead of the log", file_of(&database(9, TERM, None))),
+        ("another term", file_of(&database(3, TERM + 1, Some("logged")))),
+        ("another cluster at the same position", file_of(&database(3, TERM, Some("other")))),
+        ("a restore", file_of(&database(1, 1, Some("logged")))),
+        ("keys without a position", file_of(&database(0, 0, Some("logged")))),
+        ("a saved snapshot", snapshot_of(&database(3, TERM, Some("logged")))),
+        ("no database", b"no database".to_vec()),
+    ] {
+        assert!(!is_put_aside(&member(&[]), &file), "{what}");
+    }
+    let sim = member(&[]);
+    put(&sim, "/d/member/snap/0000000000000001-0000000000000001.snap", b"");
+    assert!(!is_put_aside(&sim, &file_of(&database(1, 1, None))), "the restore of an empty cluster");
+}

@@ -1,0 +1,228 @@
+//! A start serves what the operator meant, or changes nothing and prints the ways out. Each of those is run here.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use dolmen_datadir::{Misplacement, misplaced};
+use dolmen_env::RealDisk;
+use dolmen_harness::outcome::Outcome;
+use dolmen_node::Layout;
+use tempfile::TempDir;
+
+use crate::folders::{contents, untouched};
+use crate::outputs::{PROGRAM, Running};
+use crate::server::{Port, Server, Start, give_to_nobody, is_root};
+
+/// A folder with the data directory `data` of a stopped member. Its key has the value `old`, and `restored` in `saved.db`.
+struct Site {
+    scratch: TempDir,
+    ports: [Port; 6],
+}
+
+impl Site {
+    fn new() -> Self {
+        let site = Self { scratch: tempfile::tempdir().expect("a directory"), ports: Port::free() };
+        let mut server = site.start();
+        server.wait_until_ready();
+        server.run("put key restored").ok();
+        server.run(&format!("--command-timeout 60s snapshot save {}", site.path("saved.db").display())).ok();
+        server.run("put key old").ok();
+        server.stop();
+        // The log is shortened to what it holds, so that it is cheap to copy and to compare.
+        site.shell("truncate -s 1M data/member/wal/*.wal && rm -f data/member/store/spare data/member/wal/*.tmp").ok();
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.scratch.path().join(name)
+    }
+
+    fn shell(&self, line: &str) -> Outcome {
+        let programs = Path::new(PROGRAM).parent().expect("it is in a folder");
+        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
+        Running::start(Command::new("bash").args(["-c", line]).env("PATH", path).current_dir(self.path(""))).finish()
+    }
+
+    fn restore(&self, flags: &str) {
+        let peer = format!("http://{}", self.ports[2].address);
+        let member = format!("--name n --initial-cluster n={peer} --initial-advertise-peer-urls {peer}");
+        self.shell(&format!("dolmen utl snapshot restore saved.db {member} {flags}")).ok();
+    }
+
+    fn start(&self) -> Server {
+        Start { ports: Some(self.ports), ..Start::on(&self.path("data")) }.spawn()
+    }
+
+    fn serves(&self, value: &str) {
+        let mut server = self.start();
+        server.wait_until_ready();
+        assert_eq!(server.run("get key --print-value-only").ok().stdout.trim(), value);
+        server.stop();
+    }
+
+    /// Runs `script`, and then each way out on a copy of its result. Before it serves the old data, the member needs the
+    /// command that has the words `repair`.
+    fn try_both_ways(&self, script: &str, repair: Option<&str>) {
+        self.shell(&format!("{script} && cp -a data refused")).ok();
+        let before = contents(&self.path("data"));
+        let refusal = self.start().refusal().exits(1).names("member/store");
+        self.shell("dolmen utl export --in-place --data-dir data").exits(1).names("member/store");
+        untouched(&before, &self.path("data"));
+
+        self.shell(refusal.suggestion("mkdir member.unused")).ok();
+        if let Some(words) = repair {
+            self.shell(refusal.suggestion(words)).ok();
+        }
+        self.serves("old");
+
+        self.shell("rm -r data && mv refused data").ok();
+        self.shell(refusal.suggestion(" member/store ")).ok();
+        self.serves("restored");
+    }
+}
+
+#[test]
+fn a_restore_in_place_of_snap_and_wal_has_two_ways_out() {
+    let site = Site::new();
+    site.restore("--data-dir new");
+    let script = "truncate -s 1M new/member/wal/*.wal && rm -r data/member/{snap,wal} && mv new/member/* data/member";
+    site.try_both_ways(script, Some("dolmen rescue"));
+}
+
+#[test]
+fn a_database_without_its_log_has_two_ways_out() {
+    let site = Site::new();
+    site.restore("--data-dir new");
+    site.try_both_ways("cp -a new/member/snap data/member", None);
+}
+
+/// Continues the stopped member's log and store until the first two segments are gone. The slots are in `slots_dir`.
+fn outgrow_first_segments(layout: &Layout, slots_dir: &Path) {
+    use dolmen_proto::raftpb::{Entry, HardState};
+    use dolmen_wal::{Location, Wal, WalOptions};
+
+    let disk = std::sync::Arc::new(RealDisk);
+    let mut machine =
+        dolmen_machine::Machine::open(disk.clone(), &layout.store(), Default::default()).expect("a store");
+    let (at, options) = (Location::new(&layout.wal, slots_dir), WalOptions { segment_bytes: 1 });
+    let (mut wal, log) = Wal::open(disk, at, Default::default(), options).expect("a log");
+    let (term, mut entries) = (log.hard_state.term, log.entries);
+    // Each sync begins a new segment.
+    for _ in 0..3 {
+        let entry = Entry { term, index: wal.last_index().next().get(), ..Entry::default() };
+        wal.append(Some(&HardState { commit: entry.index, ..log.hard_state }), std::slice::from_ref(&entry))
+            .expect("space");
+        wal.sync().expect("space");
+        entries.push(entry);
+    }
+    let applied = machine.applied();
+    for entry in entries.iter().filter(|entry| entry.position().index > applied) {
+        machine.apply(entry, Default::default()).expect("its own entry");
+    }
+    machine.commit();
+    while let Some(job) = machine.store_mut().log().next_job(Default::default(), dolmen_revlog::Hint::Sync) {
+        machine.store_mut().log().finish_job(job.run().expect("space"));
+    }
+    let (index, conf_state) = (machine.applied(), Some(machine.conf_state().clone()));
+    wal.append_snapshot(&dolmen_proto::walpb::Snapshot { index: index.get(), term, conf_state }).expect("space");
+    wal.sync().expect("space");
+    wal.release(index, 0);
+    while wal.remove_released().expect("removable").is_some() {}
+    wal.close().expect("space");
+    let names = layout.wal.read_dir().expect("a folder").flatten().map(|entry| entry.file_name());
+    assert!(names.into_iter().all(|name| *name.to_string_lossy() >= *"0000000000000002"));
+}
+
+#[test]
+fn a_restore_that_is_copied_over_a_long_log_has_two_ways_out() {
+    let site = Site::new();
+    let layout = Layout::new(&site.path("data"), None);
+    outgrow_first_segments(&layout, &layout.member);
+    site.restore("--data-dir new");
+    site.try_both_ways("truncate -s 1M new/member/wal/*.wal && cp -a new/. data", None);
+}
+
+#[test]
+fn slots_that_an_earlier_release_has_outdated_refuse_its_log_only_after_a_crash() {
+    let site = Site::new();
+    site.shell("mv data/member/wal log && mkdir container").ok();
+    let (data, log) = (site.path("data"), site.path("log"));
+    outgrow_first_segments(&Layout::new(&data, Some(&log)), &site.path("container"));
+    let flags = ["--wal-dir", log.to_str().expect("text")];
+    let start = || Start { ports: Some(site.ports), flags: &flags, ..Start::on(&data) }.spawn();
+
+    site.shell("touch data/member/running").ok();
+    let before = contents(&data);
+    start().refusal().exits(65).names("stop it with SIGTERM");
+    untouched(&before, &data);
+
+    site.shell("rm data/member/running").ok();
+    let mut server = start();
+    server.wait_until_ready();
+    server.run("get key").ok().names("old");
+}
+
+#[test]
+fn only_links_and_folders_from_before_the_migration_show_a_misplaced_member() {
+    let site = Site::new();
+    site.shell("dolmen utl export --in-place --data-dir data").ok();
+    site.serves("old");
+    let layout = Layout::new(&site.path("data"), None);
+    let kind = || misplaced(&RealDisk, &layout).map(|found| found.kind);
+    let backdate = |path: &str| site.shell(&format!("touch -h -d yesterday {path}")).ok();
+    for (link, expected) in
+        [("data/member.etcd", Misplacement::MemberLinkMoved), ("data/member.etcd/wal", Misplacement::LogLinkMoved)]
+    {
+        site.shell(&format!("mv {link} archive && ln -s $PWD/archive {link}")).ok();
+        assert_eq!(kind(), None, "{link}");
+        backdate(link);
+        assert_eq!(kind(), Some(expected));
+        site.shell(&format!("rm {link} && mv archive {link}")).ok();
+    }
+    site.shell("rm data/member.etcd/wal/*").ok();
+    assert_eq!(dolmen_datadir::former_mount_point(&RealDisk, &layout), None);
+    backdate("data/member.etcd/wal");
+    assert!(dolmen_datadir::former_mount_point(&RealDisk, &layout).is_some());
+}
+
+#[test]
+fn a_restore_knows_its_log_directory_by_any_spelling() {
+    let site = Site::new();
+    site.restore("--data-dir one --wal-dir $PWD/one/wal");
+    site.shell("ln -s . here").ok();
+    site.restore("--data-dir two --wal-dir here/two/logs/wal");
+    site.shell("ls one/wal/*.wal two/logs/wal/*.wal").ok();
+}
+
+#[test]
+fn root_leaves_nothing_of_its_own_in_another_users_directory() {
+    if !is_root() {
+        return;
+    }
+    let site = Site::new();
+    site.shell("rm -r data/fixtures && mkdir copy").ok();
+    ["data", "copy"].iter().for_each(|dir| give_to_nobody(&site.path(dir)));
+    let check = |after: &str| {
+        let owner = site.path("data").metadata().expect("it exists").uid();
+        assert_eq!(site.shell(&format!("find data copy ! -uid {owner}")).ok().stdout, "", "after {after}");
+    };
+    let mut server = site.start();
+    server.wait_until_ready();
+    server.kill();
+    check("a killed start");
+    for command in [
+        "branch --data-dir data --to copy",
+        "utl defrag --data-dir data",
+        "utl export --in-place --data-dir data",
+        "serve",
+        "rescue data --apply",
+        "utl revert-import --apply --data-dir data",
+    ] {
+        match command {
+            "serve" => site.serves("old"),
+            tool => drop(site.shell(&format!("dolmen {tool}")).ok()),
+        }
+        check(command);
+    }
+}
