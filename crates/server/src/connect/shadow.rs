@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use dolmen_admin::cluster::view::Finder;
 use dolmen_cli::{Call, Failure, escape, note, shell};
 use dolmen_client::{Client, Code, Error, pb};
 use dolmen_ctl::connect::{Options, Secure};
@@ -61,6 +62,9 @@ pub(super) async fn choose(call: &Call, choice: Choice) -> Result<Choice, Failur
     for shadow in &shadows {
         let checked = async {
             target.check(&shadow.record)?;
+            if target.cluster_id.is_some() && follows_twin(&shadow.record, &target.urls, &choice.options).await {
+                return Err("that is another cluster with the same IDs".to_owned());
+            }
             if shadow.record.is_learner && need == Need::History && target.advertises_downgrade {
                 // The socket replaces the endpoints, so the client would no longer know that those have TLS.
                 return Err("the login would be sent without TLS to the members that a learner lists".to_owned());
@@ -169,6 +173,17 @@ impl Target {
 
 fn follows_any(record: &Record, urls: &[String]) -> bool {
     record.endpoints.iter().any(|endpoint| urls.iter().any(|url| is_same(endpoint, url)))
+}
+
+/// Whether the shadow only seems to follow the cluster: it follows one of its `urls`, but another cluster answers there.
+async fn follows_twin(record: &Record, urls: &[String], options: &Options) -> bool {
+    let hint = urls.iter().find(|url| follows_any(record, std::slice::from_ref(url)));
+    match (hint, client(options)) {
+        (Some(url), Ok(client)) if !follows_any(record, &options.endpoints) => {
+            Finder::new(client, options.command_timeout).leads_to_twin(url).await
+        }
+        _ => false,
+    }
 }
 
 fn client(options: &Options) -> Result<Client, Failure> {

@@ -8,8 +8,9 @@ use std::time::Duration;
 use dolmen_admin::cluster::view::proof::{Outcome as Proof, Party, prove};
 use dolmen_client::{Client, Config};
 use dolmen_harness::member;
+use dolmen_harness::process::Process;
 
-use crate::outputs::{Outcome, run};
+use crate::outputs::{Outcome, Running, command, run};
 use crate::ports;
 use crate::server::{PATIENCE, Port, Server, Start, wait_for};
 use crate::timelines::Cluster;
@@ -87,6 +88,7 @@ async fn a_cluster_with_another_id_gets_no_login() {
     let of_other = log_in(&other).await;
     let before = position(&of_other).await;
     at(&address(&members[0]), "history status --user=root:pw").exits(1).names("another cluster");
+    at(&address(&members[0]), "doctor --quick --cluster --user=root:pw").names("reach.advertised");
     assert_eq!(position(&of_other).await, before);
 }
 
@@ -153,6 +155,37 @@ fn rescue_takes_no_verdict_from_a_server_with_the_ids_of_a_member() {
 
     let rescue = at(&address(&members[0]), "rescue").exits(1);
     rescue.names("m1 (unverified)").names("cannot tell").names("--endpoints: m1").omits("nothing has to be rescued");
+}
+
+#[test]
+fn a_shadow_of_another_cluster_at_an_advertised_url_is_not_used() {
+    let (folders, [of_shadow]) = (Cluster::new(), ports::free());
+    let start = |name: &str, flag: &str| {
+        let same_ids = ["--name=m", "--initial-cluster=m=http://127.0.0.1:1"];
+        let flags = &[&same_ids[..], &["--initial-advertise-peer-urls=http://127.0.0.1:1", flag]].concat();
+        let mut server = Start { flags, ..Start::on(&folders.path(name)) }.spawn();
+        server.wait_until_ready();
+        server
+    };
+    let twin = start("twin", CHEAP_LOGINS);
+    let real = start("real", &format!("--advertise-client-urls=http://{}", address(&twin)));
+    let root = folders.path("root");
+    ["tmp", "etc/default"].iter().for_each(|name| std::fs::create_dir_all(root.join(name)).expect("a folder"));
+    let on_machine = |line: &str| {
+        let mut command = command(&line.split(' ').collect::<Vec<_>>());
+        command.current_dir(&root).env("DOLMEN_HOST_ROOT", ".");
+        command
+    };
+    let line =
+        format!("shadow --endpoints={} --data-dir=shadow -- --listen-client-urls=http://{of_shadow}", address(&twin));
+    let _shadow = Process::spawn(&mut on_machine(&line), &root.join("log")).expect("it starts");
+    let report_for = |server: &Server| {
+        let settings = format!("ETCD_LISTEN_CLIENT_URLS=http://{}\n", address(server));
+        std::fs::write(root.join("etc/default/etcd"), settings).expect("a file");
+        Running::start(&mut on_machine("shadow report --command-timeout=60s --dial-timeout=60s")).finish()
+    };
+    wait_for("the shadow", || report_for(&twin).has("Using the shadow").then_some(()));
+    report_for(&real).names("another cluster with the same IDs").omits("Using the shadow");
 }
 
 #[test]
