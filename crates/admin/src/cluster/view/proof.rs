@@ -28,9 +28,20 @@ impl Party {
 
     /// Its status, once it has all that was committed before.
     async fn catch_up(self) -> Result<pb::StatusResponse, Error> {
-        confirm_read(&self.client, self.id()).await?;
-        own_call(self.id(), || self.client.status(), |status| status.header).await
+        let (id, client) = (self.id(), &self.client);
+        match confirm_read(client, id).await {
+            Err(error) if is_fenced(&error) => {
+                own_call(id, || client.member_list(true), |it| it.header).await.map(drop)
+            }
+            read => read,
+        }?;
+        own_call(id, || client.status(), |status| status.header).await
     }
+}
+
+/// Whether a server refuses keys because its data differs from its cluster's. It may still follow the log.
+fn is_fenced(error: &Error) -> bool {
+    error.code() == Code::DataLoss
 }
 
 /// What became of a proof.
@@ -86,6 +97,12 @@ pub async fn prove(known: &Party, is_dolmen: bool, mut candidates: Vec<Party>) -
         confirm_read(&party.client, party.id()).await.map_or_else(Outcome::Unknown, |()| Outcome::OtherCluster)
     };
     let mut outcomes = all(candidates.iter().cloned().map(can_follow).collect()).await;
+    let mut fenced = Vec::new();
+    for (at, outcome) in outcomes.iter_mut().enumerate() {
+        if matches!(outcome, Outcome::Unknown(error) if is_fenced(error)) {
+            fenced.push((at, std::mem::replace(outcome, Outcome::OtherCluster)));
+        }
+    }
     // The candidates may share a log, so the first positions are noted when all their logins are over.
     for party in &mut candidates {
         party.client = party.client.without_login();
@@ -122,6 +139,12 @@ pub async fn prove(known: &Party, is_dolmen: bool, mut candidates: Vec<Party>) -
                     }
                 }
             }
+        }
+    }
+    // Its revision may differ too, so a fenced server is never refuted.
+    for (at, unknown) in fenced {
+        if !matches!(outcomes[at], Outcome::Proven) {
+            outcomes[at] = unknown;
         }
     }
     outcomes
