@@ -287,7 +287,17 @@ impl Member {
             Some(Mutant::LogUnchecked) if self.own_log.is_some() => {
                 dolmen_node::start(disk, &mutants::without_log_checks(&self.disk, options), config, local)
             }
-            _ => dolmen_node::start(disk, &options, config, local),
+            _ => {
+                let objection = self.objection_of_check(&options);
+                let started = dolmen_node::start(disk, &options, config, local);
+                if let Some(error) = objection.filter(|_| started.is_ok()) {
+                    return Err(Refusal::Refused(format!(
+                        "the check refuses files that start: {}",
+                        error_chain(&error)
+                    )));
+                }
+                started
+            }
         };
         let started = started.map_err(|error| {
             let text = error_chain(&error);
@@ -329,6 +339,16 @@ impl Member {
             upkeep: None,
         }));
         Ok(())
+    }
+
+    /// Why a server would refuse these files before it writes to them. Reads a copy, to leave the planned faults to the start.
+    fn objection_of_check(&self, options: &StartOptions) -> Option<StartError> {
+        let (disk, layout) = (self.disk.fork(1), &options.layout);
+        let error = dolmen_node::check(&disk, layout, options.is_unsynced).err()?;
+        let has_flag = options.bootstrap == Bootstrap::Alone;
+        let is_overridden =
+            error.is_incomplete_log() && dolmen_node::alone::accepts_loss(&disk, layout, has_flag).ok()?;
+        (!is_overridden).then_some(error)
     }
 
     fn start_behind_torn_tail(
