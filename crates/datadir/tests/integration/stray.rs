@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use dolmen_bolt::{MemorySource, TRAILER_LEN};
 use dolmen_datadir::{ImportError, Silent, import};
-use dolmen_env::{Disk, Mono, SimDisk};
+use dolmen_env::{Mono, SimDisk};
 use dolmen_node::Layout;
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use dolmen_proto::membershippb::ClusterMemberAttrSetRequest;
