@@ -17,7 +17,7 @@ use jiff::Timestamp;
 
 use super::mode::restore;
 use super::{connect, errors, may_prompt, plan_from_cluster_or, revisions};
-use crate::commands::authors::filter_by_author;
+use crate::commands::authors::{authors_hidden, filter_by_author};
 use crate::connect::Link;
 
 /// Reads all deletions. If that takes long, shows the recent ones and the time so far on stderr.
@@ -68,7 +68,15 @@ pub async fn run(call: &Call) -> Result<(), Failure> {
     let (is_json, wanted) = (link.printer.format() == Format::Json, call.text("author"));
     let shown: Vec<i64> = listing.deletions.iter().take(text::deletions::ROWS).map(|it| it.id).collect();
     let needed = |id: i64| (is_json || !wanted.is_empty() || shown.contains(&id)).then_some(id);
-    let authors = filter_by_author(&client, &mut listing.deletions, |it| needed(it.id), wanted).await?;
+    let mut authors = RevisionAuthors::default();
+    // Only root sees authors, and asking for them takes permission to read all keys.
+    if all.scope().readable.is_empty() {
+        authors = filter_by_author(&client, &mut listing.deletions, |it| needed(it.id), wanted).await?;
+    } else if wanted.is_empty() {
+        authors.is_hidden = true;
+    } else {
+        return Err(authors_hidden());
+    }
     if is_json {
         let lines: String = listing.deletions.iter().map(|it| text::deletions::json(it, &authors)).collect();
         return write_stdout(lines.as_bytes());

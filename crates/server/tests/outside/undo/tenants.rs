@@ -58,6 +58,8 @@ fn every_form_finds_the_prefix_of_an_api_server() {
     server.run("undo --namespace shop").exits(128).names("/tenants/blue, /tenants/green");
     let run = apply(&server, &format!("--deletion {id} -w json")).ok().json();
     server.run("get /tenants/blue/namespaces/shop").ok().names("uid").omits("deletionTimestamp");
+    // A revert knows the prefix too, and so does not delete a namespace in which an object has to stay.
+    ctl(&server, &format!("put /tenants/blue/secrets/shop/login {}", json!({"metadata": {"uid": "another"}})));
     server.run(&format!("undo --revert {}", run["id"])).exits(1).names("kubectl delete namespace");
 }
 
