@@ -79,7 +79,12 @@ impl<'a> Window<'a> {
     async fn step(&mut self, mut visit: impl FnMut(&KeyValue)) -> Result<i64, UndoError> {
         let client = self.etcd.client;
         if !self.is_denied {
-            match watch(client, &prefix_range(b""), self.next_start(), self.after, &mut visit).await? {
+            let (all_keys, start, mut last) = (prefix_range(b""), self.next_start(), self.after);
+            // A proxy has hidden all later changes, so this watch might end in silence too.
+            if self.bytes == 0 && self.after < self.etcd.newest {
+                last = last_change(client, &all_keys, start, last).await?;
+            }
+            match watch(client, &all_keys, start, last, &mut visit).await? {
                 Some(bytes) => return Ok(bytes),
                 None if self.after == self.etcd.newest => self.is_denied = true,
                 None => return Err(refused()),
