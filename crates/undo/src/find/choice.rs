@@ -13,7 +13,7 @@ use crate::find::finder::{self, Listing, MAX_DELETION_MILLIS, NEARBY_MILLIS, PAU
 use crate::request::{Release, Restore, Target};
 use crate::rows::Reason;
 use crate::scope::Scope;
-use crate::source::history::{self, HistoryReader};
+use crate::source::history::{self, Coverage, HistoryReader, NEAR_REVISIONS};
 
 /// By default, the last deletion is undone. But if one shortly before it lost at least this many times as many keys,
 /// the user may mean that one, and has to choose.
@@ -69,8 +69,19 @@ pub(crate) async fn find(
         found => found,
     }?;
     let (coverage, is_by_key) = (past.coverage(), matches!(restore.target, Target::Keys(_)));
-    all.iter_mut().for_each(|it| it.is_partial = !is_by_key && coverage.may_cut_off(it));
+    all.iter_mut().for_each(|it| it.is_partial = !is_by_key && may_be_cut_off(it, coverage));
     Ok(all)
+}
+
+/// Whether a deletion may have removed keys in revisions that were not searched.
+fn may_be_cut_off(deletion: &Deletion, coverage: Coverage) -> bool {
+    let is_near = deletion.id <= coverage.searched_after + NEAR_REVISIONS
+        || coverage.clock == Clock::Renewals && deletion.time - coverage.start_time <= PAUSE;
+    match deletion.subject {
+        Subject::Request | Subject::Routine(_) => false,
+        Subject::Container(_) | Subject::Release(_) => deletion.id <= coverage.searched_after,
+        Subject::Keys(_) | Subject::Tracked(_) => coverage.searched_after > coverage.oldest && is_near,
+    }
 }
 
 /// The deletions that a request refers to. If it gives no deletion id, also returns the earlier deletions whose keys in

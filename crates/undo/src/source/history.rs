@@ -13,9 +13,7 @@ use dolmen_proto::mvccpb::KeyValue;
 use dolmen_types::marks::MARK_MILLIS;
 
 use crate::clock::Clock;
-use crate::deletion::{Deletion, Subject};
 use crate::error::UndoError;
-use crate::find::finder::PAUSE;
 use crate::layout::Layout;
 use crate::source::live::{self, Resources};
 
@@ -56,19 +54,6 @@ pub(crate) struct Coverage {
     pub searched_after: i64,
     /// The time of the first searched revision.
     pub start_time: i64,
-}
-
-impl Coverage {
-    /// Whether a deletion may have removed keys in revisions that were not searched.
-    pub fn may_cut_off(&self, deletion: &Deletion) -> bool {
-        let is_near = deletion.id <= self.searched_after + NEAR_REVISIONS
-            || self.clock == Clock::Renewals && deletion.time - self.start_time <= PAUSE;
-        match deletion.subject {
-            Subject::Request | Subject::Routine(_) => false,
-            Subject::Container(_) | Subject::Release(_) => deletion.id <= self.searched_after,
-            Subject::Keys(_) | Subject::Tracked(_) => self.searched_after > self.oldest && is_near,
-        }
-    }
 }
 
 /// Read access to past values of keys, either from a member or from data in memory.
