@@ -29,7 +29,7 @@ pub(crate) struct Watcher {
     no_put: bool,
     no_delete: bool,
     progress_notify: bool,
-    /// Whether it reads slowly.
+    /// Whether it reads slowly, until it has to catch up at the end.
     slow: bool,
     limits: Limits,
     /// The first revision not received yet; 0: everything after the created reply.
@@ -201,8 +201,8 @@ impl World {
     /// Handles a wake-up of the hub: there is something to read.
     pub(crate) fn watch_ready(&mut self, node: usize, at: usize) {
         let epoch = self.members[node].epoch;
-        let delay =
-            if self.watchers[at].slow { self.rng.range(MS, 100 * MS) } else { self.rng.range(10 * US, 500 * US) };
+        let is_slow = self.watchers[at].slow && self.phase != Phase::Settle;
+        let delay = if is_slow { self.rng.range(MS, 100 * MS) } else { self.rng.range(10 * US, 500 * US) };
         self.queue.after(delay, Event::Drain { watcher: at, node, epoch });
     }
 
