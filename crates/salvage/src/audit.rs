@@ -151,6 +151,9 @@ impl Audit<'_> {
             |loss: &Loss| matches!(loss, Loss::Entries(lost) if *lost.end() < account.outcome.position.index.get());
         let has_hole = account.outcome.losses.iter().any(is_hole);
         let may_lack_keys = has_hole || account.outcome.losses.iter().any(lacks_records);
+        // Without the tables that can refuse a write, nothing shows that a later one had no effect.
+        let doubts = &account.outcome.doubts;
+        let doubts_refusals = (doubts.doubts_users || doubts.doubts_alarms) && !account.is_whole();
         // A log that has made none of the records may be another cluster's.
         let is_own = base.earlier.is_empty()
             || !base.later.is_empty()
@@ -173,7 +176,8 @@ impl Audit<'_> {
             }
             let twin = history.twin.filter(|_| is_covered && !history.is_logged);
             let is_created = history.created_at.is_some_and(|index| index > self.refusals.last_revocation);
-            let is_doubted = version.map_or(may_lack_keys || account.is_marked(id), |it| account.is_doubted(it));
+            let is_doubted =
+                doubts_refusals || version.map_or(may_lack_keys || account.is_marked(id), |it| account.is_doubted(it));
             let reason = if history.is_changed || is_created || twin.is_some() {
                 Reason::Contradicted
             } else if is_doubted && (history.is_followed || history.inferred.is_some()) {

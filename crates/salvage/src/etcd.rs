@@ -69,7 +69,9 @@ pub(crate) fn read(
     let logged = LoggedValues::of(&log, &records, trees[0].position.index.get())?;
     logged.compare(&mut records, &log)?;
 
-    let later = later(&trees[0], &pages);
+    // After an interrupted commit, the later transaction is at hand. The log or a loose root would show any after that.
+    let has_later_tree = may_be_interrupted && log.continues_from(trees[0].position.index.get());
+    let later = if has_later_tree { Later::Possible } else { later(&trees[0], &pages) };
     let loose = if later == Later::No { Vec::new() } else { loose_trees(&pages, &records)? };
     let later_index = loose.iter().map(|tree| tree.position.index.get()).max().unwrap_or(0);
 

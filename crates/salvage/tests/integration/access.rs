@@ -11,8 +11,8 @@ use dolmen_salvage::{Authentication, Loss};
 
 use crate::evidence::puts;
 use crate::member::{Member, commit, edit};
-use crate::requests::{Request, grant};
-use crate::sources::aged;
+use crate::requests::{Request, grant, put};
+use crate::sources::{aged, doubts};
 
 fn add_user(name: &str) -> Request {
     let options = Some(UserAddOptions { no_password: true });
@@ -79,4 +79,14 @@ fn trees_with_other_users_roles_or_leases_do_not_agree() {
         });
         assert_eq!(member.salvage().losses, [loss], "{bucket}");
     }
+}
+
+#[test]
+fn a_later_write_marks_its_key_if_the_users_that_could_refuse_it_are_doubtful() {
+    let around = |request| [vec![put("changed", "old", 0), request], puts("key")].concat();
+    let member = Member::new(&around(Request::default()), &around(put("changed", "newer", 0)));
+    // Without meta pages, no tree is trusted with users.
+    edit(&member.database(), |bytes| bytes[..2 * 4096].fill(0));
+    let report = member.salvage();
+    assert_eq!(doubts(&report).iter().map(|(key, _)| *key).collect::<Vec<_>>(), ["changed"], "{report:?}");
 }

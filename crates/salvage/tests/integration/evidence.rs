@@ -171,15 +171,14 @@ pub fn commit_index(database: &mut Vec<u8>, index: u64) {
 }
 
 #[test]
-fn an_interrupted_commit_is_no_damage_and_is_exact_if_the_log_goes_beyond_it() {
+fn an_interrupted_commit_is_no_damage_and_is_exact_if_the_log_reaches_it() {
     let requests = |empty| [puts("key"), vec![Request::default(); empty]].concat();
-    for (logged, losses) in [(4, vec![]), (3, vec![Loss::LaterState])] {
+    for (logged, is_exact) in [(4, true), (3, true), (2, false)] {
         let member = Member::new(&requests(3), &requests(logged));
         // The older meta page now leads to a later index than the newer one.
         edit(&member.database(), |bytes| commit_index(bytes, 6));
         let report = member.salvage();
-        assert!(report.losses == losses && report.damaged_files.is_empty(), "{report:?}");
-        assert_eq!(report.is_exact(), losses.is_empty(), "{report:?}");
+        assert!(report.is_exact() == is_exact && report.damaged_files.is_empty(), "{report:?}");
     }
 }
 
