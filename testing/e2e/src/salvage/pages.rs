@@ -56,6 +56,11 @@ impl Used {
 
 /// The value with the highest revision of each key, in any leaf, unless that is a deletion.
 pub fn scan_leaves(file: &Bytes) -> BTreeMap<Bytes, Bytes> {
+    newest_records(file).into_iter().filter_map(|(key, (_, value))| Some((key, value?))).collect()
+}
+
+/// The highest revision of each key in any leaf, with its value unless it is a deletion.
+pub fn newest_records(file: &Bytes) -> BTreeMap<Bytes, (Revision, Option<Bytes>)> {
     let mut newest: BTreeMap<Bytes, (Revision, Option<Bytes>)> = BTreeMap::new();
     for page in (2..file.len() / PAGE_SIZE).filter_map(|number| page(file, number)).filter(RawPage::is_leaf) {
         for leaf in (0..usize::from(page.count)).filter_map(|at| page.leaf(at)) {
@@ -67,5 +72,5 @@ pub fn scan_leaves(file: &Bytes) -> BTreeMap<Bytes, Bytes> {
             }
         }
     }
-    newest.into_iter().filter_map(|(key, (_, value))| Some((key, value?))).collect()
+    newest
 }

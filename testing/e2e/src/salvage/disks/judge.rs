@@ -12,7 +12,7 @@ use crate::recovery::client::text;
 use crate::run::{self, Result};
 use crate::salvage::judge::{has_value, marked_keys};
 use crate::salvage::ledger::State;
-use crate::salvage::pages::scan_leaves;
+use crate::salvage::pages::newest_records;
 use crate::salvage::remove;
 use crate::salvage::snapshot::Snapshot;
 
@@ -84,14 +84,16 @@ pub fn salvage(dolmen: &Path, damaged: &Damaged<'_>, dir: &Path, tally: &mut Tal
         tally.undamaged += 1;
     }
 
-    // The log shows the state of a key that has changed since it began.
-    let is_logged = |key: &&&String| damaged.recording.states[0].keys.get(**key) != truth.keys.get(**key);
+    // The log shows the state of a key that has changed since it began, also if the key was created and deleted again.
+    let logged = || damaged.recording.states.iter().take_while(|state| state.revision <= truth.revision);
+    let is_logged = |key: &&&String| logged().any(|state| state.keys.get(**key) != truth.keys.get(**key));
     let is_kept_unnamed = |key: &&String| snapshot.keys.contains_key(*key) && !marked.contains(*key);
-    let scanned = if unnamed > 0 { scan_leaves(&damaged.database) } else { BTreeMap::new() };
-    let is_dropped = |key: &&String| {
-        let is_scanned =
-            truth.keys.get(*key).is_some_and(|it| scanned.get(key.as_bytes()).is_some_and(|own| *own == *it.value));
-        is_scanned && !marked.contains(*key)
+    let scanned = if unnamed > 0 { newest_records(&damaged.database) } else { BTreeMap::new() };
+    let is_shown_by_leaf = |key: &&String| {
+        let Some((revision, value)) = scanned.get(key.as_bytes()) else { return false };
+        let is_true = truth.keys.get(*key).is_some_and(|entry| value.as_deref() == Some(&entry.value[..]));
+        let is_newer = snapshot.keys.get(*key).is_some_and(|entry| revision.main > entry.mod_revision);
+        (is_true || is_newer) && !marked.contains(*key)
     };
     let fault = if output.status.code() != Some(if is_exact { 0 } else { 3 }) || is_exact == (verdict == "incomplete") {
         "the exit code or the verdict does not fit the report"
@@ -104,8 +106,8 @@ pub fn salvage(dolmen: &Path, damaged: &Damaged<'_>, dir: &Path, tally: &mut Tal
         "it is called exact, but a file contradicts it"
     } else if wrong.iter().filter(is_logged).any(is_kept_unnamed) {
         "a key that the log contradicts is not marked"
-    } else if unnamed > 0 && wrong.iter().any(is_dropped) {
-        "a key that a leaf has is missing, and is not named"
+    } else if unnamed > 0 && wrong.iter().any(is_shown_by_leaf) {
+        "a leaf has the right or a newer record of a wrong key, which is not named"
     } else if !damaged.truths().iter().any(|state| snapshot.allows_no_more_than(state)) {
         "somebody gains access"
     } else {

@@ -69,8 +69,14 @@ impl Recording {
         ledger.states.drain(..ledger.states.len() - 1);
         (0..150).try_for_each(|_| ledger.step(rng, true))?;
         ledger.compact(rng.below(100) as i64)?;
+        let is_defragmented = rng.chance(250);
+        if is_defragmented {
+            ledger.defragment()?;
+        }
         let pace = if is_busy { "busy" } else { "quiet" };
-        let mut recording = Self::new(format!("{}, {pace}, authentication {has_auth}", program.name), cluster.data(0))?;
+        let description =
+            format!("{}, {pace}, authentication {has_auth}, defragmented {is_defragmented}", program.name);
+        let mut recording = Self::new(description, cluster.data(0))?;
         while recording.moments.len() < MOMENTS {
             let requests = if is_busy { rng.range(2, 20) } else { 1 };
             for _ in 0..requests {
