@@ -48,6 +48,8 @@ pub enum UndoError {
     NoSuchName(Alternatives),
     #[error("there are Kubernetes objects under several prefixes: {}", dolmen_cli::escape::line(.0.join(", ")))]
     SeveralPrefixes(Vec<String>),
+    #[error("there are Kubernetes objects under {}, and too many folders to rule out other prefixes", dolmen_cli::escape::line(.0))]
+    UncertainPrefix(String),
     #[error("the history has no deletion {0} in this scope")]
     NoSuchDeletion(i64),
     #[error("the history has no deletion of this Helm release")]

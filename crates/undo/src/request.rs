@@ -5,6 +5,7 @@ pub(crate) mod detect;
 use bytes::Bytes;
 use dolmen_admin::history::prefix_range;
 use dolmen_client::Client;
+use dolmen_kubernetes::PREFIXES;
 
 use self::detect::Prefixes;
 use crate::error::UndoError;
@@ -218,14 +219,18 @@ impl Restore {
     }
 
     /// Chooses among the prefixes of a store or snapshot, for a request that names none.
-    pub(crate) fn use_prefixes(&mut self, Prefixes { well_known, mut others }: Prefixes) -> Result<(), UndoError> {
+    pub(crate) fn use_prefixes(&mut self, prefixes: Prefixes) -> Result<(), UndoError> {
+        let Prefixes { well_known, mut others, is_cut_off } = prefixes;
         let target = &self.target;
         let detected = self.detected.get_or_insert_default();
         others.retain(|prefix| target.overlaps(format!("{prefix}/").as_bytes()));
         let needs_one = target.is_of_one_cluster() || !detected.readable.is_empty();
         match (&well_known[..], &others[..]) {
             (_, [own]) if target.is_within(format!("{own}/").as_bytes()) => own.clone_into(&mut self.etcd_prefix),
-            ([], [own]) if needs_one => own.clone_into(&mut self.etcd_prefix),
+            ([], [own]) if is_cut_off && target.is_of_one_cluster() => {
+                return Err(UndoError::UncertainPrefix(own.clone()));
+            }
+            ([], [own]) if needs_one && !is_cut_off => own.clone_into(&mut self.etcd_prefix),
             ([], [_, _, ..]) if target.is_of_one_cluster() => return Err(UndoError::SeveralPrefixes(others)),
             ([_, _, ..], _) if target.is_container() => return Err(UndoError::SeveralPrefixes(well_known)),
             ([own], _) if target.is_container() && own != DEFAULT_PREFIX => own.clone_into(&mut self.etcd_prefix),
@@ -323,14 +328,17 @@ impl UndoRequest {
 }
 
 /// The prefixes below which the keys of `target` are Kubernetes objects, for commands that only read. `etcd_prefix`: the
-/// one that the user gave, or empty.
+/// one that the user gave, or empty. A namespace or CRD means those below all well-known prefixes, if these have keys.
 ///
 /// # Errors
-/// A connection error.
+/// Several other API servers may have the requested name; a connection error.
 pub async fn detect_layout(client: &Client, target: Target, etcd_prefix: &str) -> Result<Layout, UndoError> {
     let mut restore = Restore { etcd_prefix: etcd_prefix.to_owned(), ..Restore::new(target, Source::Deletion) };
     if etcd_prefix.is_empty() {
-        restore.detect_prefix(client).await?;
+        match restore.detect_prefix(client).await {
+            Err(UndoError::SeveralPrefixes(all)) if all.iter().all(|it| PREFIXES.contains(&it.as_str())) => {}
+            detected => detected?,
+        }
     }
-    Ok(restore.layout())
+    Ok(if restore.target.is_container() { Layout::of(&restore.etcd_prefix) } else { restore.layout() })
 }

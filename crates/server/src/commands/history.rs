@@ -18,12 +18,13 @@ use dolmen_ctl::commands::get::range;
 use dolmen_ctl::output::{Format, write_stdout};
 use dolmen_ctl::past;
 use dolmen_kubernetes::Layout;
+use dolmen_undo::UndoError;
 use dolmen_undo::request::{Target, detect_layout};
 use dolmen_undo::source::history;
 use jiff::ZonedDateTime;
 use similar::TextDiff;
 
-use super::undo::ETCD_PREFIX;
+use super::undo::{ETCD_PREFIX, errors};
 use crate::commands::authors::authors_hidden;
 use crate::connect::{self, Limit, Link};
 
@@ -85,7 +86,7 @@ fn run(call: &Call) -> Result<(), Failure> {
     let target = match call.args() {
         [_] if call.boolean("prefix") => Target::Prefix(call.arg_bytes(0).into()),
         [_] => Target::Keys(vec![call.arg_bytes(0).into()]),
-        [] if !namespaces.is_empty() => Target::ANY_KEY,
+        [] if !namespaces.is_empty() => Target::Namespaces(namespaces.iter().cloned().map(Bytes::from).collect()),
         _ => {
             return Err(Failure::bad_args("history command needs one argument as key")
                 .hint("or give --namespace NAME; --prefix '' shows all keys"));
@@ -101,7 +102,12 @@ fn run(call: &Call) -> Result<(), Failure> {
     connect::run(call, Limit::IfGiven, async |link| {
         // The history can be read without a quorum, which the detection needs.
         let client = link.client.with_timeout(Some(DETECTION_TIMEOUT));
-        let layout = detect_layout(&client, target, call.text("etcd-prefix")).await.unwrap_or_default();
+        let layout = match detect_layout(&client, target, call.text("etcd-prefix")).await {
+            Err(error @ (UndoError::SeveralPrefixes(_) | UndoError::UncertainPrefix(_))) => {
+                return Err(errors::failure(error));
+            }
+            detected => detected.unwrap_or_default(),
+        };
         let (key, range_end) = keys(call, &layout);
         let view = View::of(call, &layout, &namespaces, (&key, &range_end));
         let keys_only = !view.values && !view.field_managers;

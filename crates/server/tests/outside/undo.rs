@@ -2,6 +2,7 @@
 //! has compacted what was deleted.
 
 mod missing;
+mod revisions;
 mod tenants;
 
 use std::fs::File;

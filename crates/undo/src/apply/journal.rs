@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use dolmen_admin::browse::access::user_name;
 use dolmen_admin::browse::pager::{Options, Pager};
 use dolmen_admin::history::{Filter, prefix_range};
 use dolmen_client::history::{ChangesRequest, Moment};
@@ -133,7 +134,7 @@ impl Run {
         Ok(runs)
     }
 
-    /// Like [`Run::list`], without the runs whose keys the user may not read.
+    /// Like [`Run::list`], without the runs of others whose keys the user may not read.
     ///
     /// # Errors
     /// As for [`Run::list`].
@@ -142,8 +143,10 @@ impl Run {
         if may_read(client, vec![prefix_range(b"")]).await? {
             return Ok(all);
         }
+        let user = user_name(client.config()).filter(|it| !it.is_empty());
         for run in all.into_iter().flatten() {
             let is_readable = match &run.request {
+                _ if user.as_ref() == Some(&run.user) => true,
                 StoredRequest::Typed(UndoRequest::Revert(id)) => readable.iter().flatten().any(|it| it.id == *id),
                 StoredRequest::Typed(UndoRequest::Restore(restore)) => {
                     let named = restore.include.iter().chain(&restore.exclude).map(|it| (it.clone(), Bytes::new()));
@@ -182,6 +185,9 @@ impl Run {
         plan_hash: String,
     ) -> Result<Run, UndoError> {
         let time = Timestamp::now().as_millisecond();
+        // etcd does not tell who the caller is, but a tenant's name is known from reading its permissions.
+        let is_unnamed_tenant = user.is_empty() && !request.scope().readable.is_empty();
+        let user = user_name(client.config()).filter(|_| is_unnamed_tenant).unwrap_or(user);
         let mut run = Run {
             id: plan.seen,
             request: StoredRequest::Typed(request.pinned(plan.at.revision)),

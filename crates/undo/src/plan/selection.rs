@@ -32,8 +32,8 @@ pub(crate) struct Selection {
     offers: Offers,
     pub lost: Losses,
     dependents: Dependents,
-    /// Changes after `at` may be missing from the source.
-    pub is_before_search: bool,
+    /// `at` is older than the revisions of etcd that were watched, so later changes may be missing.
+    pub is_before_watch: bool,
 }
 
 impl Selection {
@@ -72,7 +72,6 @@ impl Selection {
         }
         let scope = Scope { members, ..restore.scope() };
         selection.dependents = Dependents::of_offers(past, &scope, &deletions, &selection.offers).await?;
-        selection.is_before_search = selection.at.is_some_and(|at| at < coverage.searched_after);
         Self { scope, deletions, others, ..selection }.complete(restore, coverage.clock)
     }
 
@@ -85,8 +84,7 @@ impl Selection {
     ) -> Result<Self, UndoError> {
         let scope = restore.scope();
         let clock = past.coverage().clock;
-        let mut selection =
-            Self { at: Some(revision), is_before_search: revision < past.coverage().searched_after, ..Self::default() };
+        let mut selection = Self { at: Some(revision), ..Self::default() };
         if restore.target != Target::All {
             let all = choice::find(past, restore, Some(history::revision(revision)), seen).await?;
             let is_undone = |it: &&Deletion| {

@@ -32,6 +32,8 @@ pub(crate) struct Prefixes {
     /// Those of [`PREFIXES`] that have keys.
     pub well_known: Vec<String>,
     pub others: Vec<String>,
+    /// The search has ended at one of its limits, so there may be more.
+    pub is_cut_off: bool,
 }
 
 impl Prefixes {
@@ -42,6 +44,7 @@ impl Prefixes {
         Self {
             well_known: with_keys.into_iter().filter(|it| !only_contains_others(it)).map(String::from).collect(),
             others: found.iter().filter(|it| !PREFIXES.contains(&it.as_str())).cloned().collect(),
+            is_cut_off: false,
         }
     }
 }
@@ -50,7 +53,9 @@ impl Prefixes {
 pub(crate) fn prefix_of(kv: &KeyValue) -> Option<String> {
     let prefix = kv.key.strip_suffix(SYSTEM_NAMESPACE.as_bytes()).filter(|it| it.starts_with(b"/"))?;
     let is_object = match decode(&kv.value) {
-        Decoded::Object(object) => object["metadata"].is_object(),
+        Decoded::Object(object) => {
+            object["metadata"].is_object() && object["kind"].as_str().is_none_or(|it| it == "Namespace")
+        }
         Decoded::Encrypted(_) => true,
         Decoded::Unknown => false,
     };
@@ -71,7 +76,7 @@ pub(crate) async fn readable(client: &Client) -> Option<Readable> {
 /// # Errors
 /// A connection error.
 pub(crate) async fn prefixes(client: &Client, target: &Target, readable: &Readable) -> Result<Prefixes, UndoError> {
-    let mut search = Search { client, readable, tried: BTreeSet::new(), found: BTreeSet::new() };
+    let mut search = Search { client, readable, tried: BTreeSet::new(), found: BTreeSet::new(), is_cut_off: false };
     match target {
         Target::Keys(keys) => {
             for key in keys {
@@ -94,7 +99,7 @@ pub(crate) async fn prefixes(client: &Client, target: &Target, readable: &Readab
             with_keys.extend(has_keys.then_some(prefix));
         }
     }
-    Ok(Prefixes::new(with_keys, &search.found))
+    Ok(Prefixes { is_cut_off: search.is_cut_off, ..Prefixes::new(with_keys, &search.found) })
 }
 
 struct Search<'a> {
@@ -102,36 +107,48 @@ struct Search<'a> {
     readable: &'a Readable,
     tried: BTreeSet<Vec<u8>>,
     found: BTreeSet<String>,
+    is_cut_off: bool,
 }
 
 impl Search<'_> {
-    /// Tries the folders that contain a key, and returns the length of the first that is an API server's prefix.
+    /// Tries the folders that contain a key, and returns the length of the innermost that is an API server's prefix.
     async fn above(&mut self, key: &[u8]) -> Result<Option<usize>, UndoError> {
         let ends = (1..key.len()).filter(|end| key[0] == b'/' && key[*end] == b'/');
+        let mut innermost = None;
         for end in ends.take(MAX_DEPTH) {
             let prefix = &key[..end];
             let system = Bytes::from([prefix, SYSTEM_NAMESPACE.as_bytes()].concat());
             let may_read = !self.readable.clip(&(system.clone(), after(&system))).is_empty();
+            self.is_cut_off |= self.tried.len() >= MAX_PROBES;
             if may_read && self.tried.len() < MAX_PROBES && self.tried.insert(prefix.to_vec()) {
                 self.found.extend(first_allowed(self.client.get(system).await)?.and_then(|kv| prefix_of(&kv)));
             }
             if self.found.iter().any(|it| it.as_bytes() == prefix) {
-                return Ok(Some(end));
+                innermost = Some(end);
             }
         }
-        Ok(None)
+        Ok(innermost)
     }
 
-    /// Tries the first key of each folder below a key prefix.
+    /// Tries the first key of each folder below a key prefix, and of each folder next to an API server's prefix.
     async fn below(&mut self, prefix: &[u8]) -> Result<(), UndoError> {
         let mut other_folders = 0;
         for (mut start, end) in self.readable.clip(&prefix_range(prefix)) {
             let parent = history::folder(&start).len();
-            while start < end && other_folders < MAX_OTHER_FOLDERS {
+            while start < end {
                 let Some(key) = self.first((start, end.clone())).await? else { break };
+                if other_folders == MAX_OTHER_FOLDERS {
+                    self.is_cut_off = true;
+                    return Ok(());
+                }
                 let own_prefix = self.above(&key).await?;
                 other_folders += usize::from(own_prefix.is_none());
-                start = match own_prefix.or_else(|| (parent..key.len()).find(|at| key[*at] == b'/')) {
+                // A folder that contains an API server may contain more of them, so it is not skipped as a whole.
+                let common =
+                    |found: &String| found.bytes().zip(&key).take_while(|(left, right)| left == *right).count();
+                let shared =
+                    self.found.iter().map(|it| history::folder(&key[..common(it)]).len()).fold(parent, usize::max);
+                start = match own_prefix.or_else(|| (shared..key.len()).find(|at| key[*at] == b'/')) {
                     Some(slash) => prefix_range(&key[..=slash]).1,
                     None => after(&key),
                 };

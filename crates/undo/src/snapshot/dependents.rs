@@ -61,7 +61,7 @@ impl Snapshot {
     }
 
     /// If the search of etcd's revisions may have missed the deletions of dependents, reads the namespaces of the
-    /// requested objects at the snapshot's revision instead. A tenant's search covers only the scope.
+    /// requested objects at the snapshot's revision instead. A tenant's search may cover only the scope.
     pub(crate) async fn dependents_beyond_search(
         &self,
         client: &Client,
@@ -69,7 +69,7 @@ impl Snapshot {
         scope: &Scope,
     ) -> Result<Dependents, UndoError> {
         let layout = &scope.layout;
-        let is_partial = self.selection.as_ref().is_some_and(|it| it.is_before_search) || !scope.readable.is_empty();
+        let is_partial = self.selection.as_ref().is_some_and(|it| it.is_before_watch) || !scope.readable.is_empty();
         let namespaces = Reach::of(layout, self.objects(scope)).namespaces.into_iter().map(Bytes::copy_from_slice);
         let around = Scope { layout: layout.clone(), namespaces: namespaces.collect(), ..Scope::default() };
         if !self.is_own_revision()

@@ -36,6 +36,10 @@ pub struct Search {
     pub oldest: i64,
     /// Changes up to this revision may be missing.
     pub searched_after: i64,
+    /// The revisions after this one were watched. In earlier ones, at most some ranges were compared.
+    watched_after: i64,
+    /// The watch has stopped early, so an earlier deletion in the named namespace or CRD may be unknown.
+    pub may_miss_choices: bool,
     /// Keys in scope were deleted shortly before `searched_after`, so only the last part of a mistake may be known.
     is_cut_off: bool,
 }
@@ -114,7 +118,7 @@ impl Search {
         if is_pinned && is_too_old && matches!(restore.target, Target::Prefix(_)) {
             restore.deletions.clear();
         }
-        let selection = match restore.source {
+        let mut selection = match restore.source {
             Source::History(Point::Revision(revision)) if restore.deletions.is_empty() => {
                 Etcd::with(&self.client, &restore.scope(), async |etcd| etcd.require(revision)).await?;
                 Selection::of_revision(&reader, restore, revision, 0).await?
@@ -129,6 +133,7 @@ impl Search {
             }
         };
         let revision = selection.at.expect("a deletion has a key in the scope");
+        selection.is_before_watch = revision < self.watched_after;
         restore.source = Source::History(Point::Revision(revision));
         let read = async |etcd| {
             if !matches!(restore.target, Target::Keys(_)) {

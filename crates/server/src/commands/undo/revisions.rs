@@ -168,7 +168,7 @@ async fn remarks(restore: &Restore, search: &Search) -> Vec<String> {
     if restore.source != Source::Deletion || !restore.deletions.is_empty() {
         return lines;
     }
-    if matches!(restore.target, Target::Prefix(_)) {
+    if matches!(restore.target, Target::Prefix(_)) || search.may_miss_choices {
         lines.extend(unsearched(search).map(|text| format!("warning: {text}")));
     }
     // Only for keys outside Kubernetes: an object's last write may belong to its replacement, so reverting it would

@@ -7,14 +7,14 @@ use crate::outputs::paste;
 use crate::server::Server;
 
 /// Creates an API server's namespaces `kube-system` and `shop`.
-fn install(server: &Server, prefix: &str) {
+pub(super) fn install(server: &Server, prefix: &str) {
     for key in ["namespaces/kube-system", "namespaces/shop", "secrets/shop/login"] {
         ctl(server, &format!("put {prefix}/{key} {}", json!({"apiVersion": "v1", "metadata": {"uid": key}})));
     }
 }
 
 /// Deletes the namespace `shop` as Kubernetes does, and returns the id of that deletion.
-fn delete_shop(server: &Server, prefix: &str) -> String {
+pub(super) fn delete_shop(server: &Server, prefix: &str) -> String {
     let marked = json!({"apiVersion": "v1", "metadata": {"uid": "namespaces/shop", "deletionTimestamp": "2026"}});
     let put = values(server, &format!("put {prefix}/namespaces/shop {marked}"));
     script(server, &format!("del {prefix}/secrets/shop/login;del {prefix}/namespaces/shop"));
@@ -22,7 +22,7 @@ fn delete_shop(server: &Server, prefix: &str) -> String {
 }
 
 /// Turns authentication on. The user `blue` has this permission below `prefix`, and may use the journal.
-fn add_tenant(server: &Server, permission: &str, prefix: &str) {
+pub(super) fn add_tenant(server: &Server, permission: &str, prefix: &str) {
     script(server, "role add blue;user add blue:secret;user grant-role blue blue");
     script(server, &format!("role grant-permission blue --prefix {permission} {prefix}"));
     script(server, "role grant-permission blue --prefix readwrite dolmen/undo/");
@@ -64,6 +64,30 @@ fn every_form_finds_the_prefix_of_an_api_server() {
 }
 
 #[test]
+fn an_api_server_is_not_chosen_while_there_may_be_another() {
+    let server = Server::start();
+    ["/t/a", "/t/c"].iter().for_each(|prefix| install(&server, prefix));
+    ctl(&server, "put /t/b/config 1");
+    delete_shop(&server, "/t/a");
+    for command in ["undo", "history"] {
+        server.run(&format!("{command} --namespace shop")).exits(128).names("/t/a, /t/c");
+    }
+    (0..32).for_each(|at| drop(ctl(&server, &format!("put /t/b{at}/config 1"))));
+    server.run("undo --namespace shop").exits(128).names("too many folders").names("--etcd-prefix");
+    server.run("undo --wait=0s --namespace shop --etcd-prefix /t/a").ok().names("/t/a/secrets/shop/login");
+}
+
+#[test]
+fn a_key_belongs_to_the_innermost_api_server_and_a_name_to_the_well_known_one() {
+    let server = Server::start();
+    ["/blue", "/registry", "/registry/green"].iter().for_each(|prefix| install(&server, prefix));
+    delete_shop(&server, "/registry/green");
+    let expected = plan(&server, "--namespace shop --etcd-prefix /registry/green")["plan_hash"].clone();
+    assert_eq!(plan(&server, "--prefix /registry/green/")["plan_hash"], expected);
+    server.run("history --namespace shop").ok().names("/registry/secrets/shop/login").omits("/blue");
+}
+
+#[test]
 fn objects_below_an_unknown_prefix_are_not_taken_for_plain_keys_silently() {
     let server = Server::start();
     install(&server, "/gone");
@@ -84,6 +108,7 @@ fn a_tenant_lists_and_restores_its_own_namespace() {
     let by_id = format!("--user blue:secret --deletion {id}");
     assert_eq!(plan(&server, "--user blue:secret --namespace shop")["plan_hash"], plan(&server, &by_id)["plan_hash"]);
     apply(&server, &by_id).ok();
+    server.run("--user blue:secret undo list").ok().names(&format!("--deletion={id}"));
     server.run("--user blue:secret get /blue/namespaces/shop").ok().names("uid").omits("deletionTimestamp");
 }
 

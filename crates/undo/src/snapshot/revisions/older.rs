@@ -34,7 +34,7 @@ const MAX_EXTENSIONS: usize = 8;
 
 /// Extends a search so that it has all keys of the request's deletions.
 pub(super) async fn extend(search: &mut Search, etcd: Etcd<'_>, restore: &Restore) -> Result<(), UndoError> {
-    let (scope, watched_after) = (restore.scope(), search.searched_after);
+    let (scope, watched_after) = (restore.scope(), search.watched_after);
     let mut older = Older { etcd, scope: &scope, target: &restore.target, watched_after, compared: BTreeSet::new() };
     for id in restore.deletions.iter().filter(|id| (etcd.oldest + 1..=watched_after).contains(id)) {
         older.add(search, id - 1).await?;

@@ -11,7 +11,7 @@ use super::Search;
 use super::etcd::Etcd;
 use super::watch::{MAX_WATCHED, STEP, Window};
 use crate::error::UndoError;
-use crate::find::finder::NEARBY_MILLIS;
+use crate::find::finder::{MAX_DELETION_MILLIS, NEARBY_MILLIS};
 use crate::layout::deletion_cascades;
 use crate::object::Object;
 use crate::scope::Scope;
@@ -21,7 +21,7 @@ use crate::source::log::{Content, Log, Store};
 const MAX_ENCRYPTED_WRITES: usize = 16;
 /// This many versions of a named key are read from before the watched revisions.
 const MAX_VERSIONS: usize = 100;
-/// Once the search has its answer, it watches the minute before that for related deletions, but stops at this many bytes.
+/// Once the search has its answer, it watches the time before that for related deletions, but stops at this many bytes.
 const CONTEXT_BYTES: i64 = 8 << 20;
 
 /// What a search has to find.
@@ -57,7 +57,7 @@ fn named(scope: &Scope) -> impl Iterator<Item = Bytes> {
 pub(super) async fn run(etcd: Etcd<'_>, scope: &Scope, goal: Goal) -> Result<Search, UndoError> {
     let layout = &scope.layout;
     let mut log = Log::default();
-    let searched_after = watch(etcd, scope, goal, &mut log).await?;
+    let Watched { after: searched_after, may_miss_choices } = watch(etcd, scope, goal, &mut log).await?;
     let mut reads = Reads { etcd, scope, log: &mut log };
     for key in named(scope) {
         reads.probe(&key, searched_after).await?;
@@ -69,15 +69,27 @@ pub(super) async fn run(etcd: Etcd<'_>, scope: &Scope, goal: Goal) -> Result<Sea
         layout: layout.clone(),
         oldest: etcd.oldest,
         searched_after,
+        watched_after: searched_after,
+        may_miss_choices,
         is_cut_off: is_prefix && etcd.shrinks_before(&scope.ranges[0], searched_after, 10_000).await?,
         log,
     })
 }
 
-/// Adds the newest revisions to a log until the goal is reached, and returns the revision before them.
-async fn watch(etcd: Etcd<'_>, scope: &Scope, goal: Goal, log: &mut Log) -> Result<i64, UndoError> {
+/// Where a watch has stopped. See [`Search`].
+struct Watched {
+    after: i64,
+    may_miss_choices: bool,
+}
+
+/// Adds the newest revisions to a log until the goal is reached.
+async fn watch(etcd: Etcd<'_>, scope: &Scope, goal: Goal, log: &mut Log) -> Result<Watched, UndoError> {
     let layout = &scope.layout;
-    let mut window = Window::new(etcd, &scope.ranges).await;
+    let ranges = if scope.readable.is_empty() { scope.ranges.clone() } else { scope.searched_by_tenant() };
+    let mut window = Window::new(etcd, &ranges).await;
+    // An earlier deletion in a namespace, or of a CRD's objects, may be the one that the user means.
+    let has_choices = matches!(goal, Goal::Named) && !scope.container_keys().is_empty();
+    let context_millis = if has_choices { MAX_DELETION_MILLIS } else { NEARBY_MILLIS };
     let mut bytes_of_answer = 0;
     loop {
         let add = |kv: &KeyValue| {
@@ -85,7 +97,7 @@ async fn watch(etcd: Etcd<'_>, scope: &Scope, goal: Goal, log: &mut Log) -> Resu
             log.add_event(layout, kv);
         };
         if !window.widen(add).await? {
-            return Ok(window.after);
+            return Ok(Watched { after: window.after, may_miss_choices: false });
         }
         // A deletion that is near the beginning of the window may have begun before it.
         let Some(first) = goal.first_revision(etcd, scope, log).filter(|first| first - window.after >= STEP) else {
@@ -93,9 +105,9 @@ async fn watch(etcd: Etcd<'_>, scope: &Scope, goal: Goal, log: &mut Log) -> Resu
             continue;
         };
         let past = log.reader(layout, Store::Etcd(etcd.client), etcd.oldest, window.after);
-        let has_context = past.time(first) - past.time(window.after + 1) > NEARBY_MILLIS;
+        let has_context = past.time(first) - past.time(window.after + 1) > context_millis;
         if has_context || window.bytes - bytes_of_answer >= CONTEXT_BYTES {
-            return Ok(window.after);
+            return Ok(Watched { after: window.after, may_miss_choices: has_choices && !has_context });
         }
     }
 }

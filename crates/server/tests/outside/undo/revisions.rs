@@ -1,0 +1,115 @@
+//! The search of etcd's revisions. The command uses it only without a history, so these tests call the library.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dolmen_client::{Client, Config};
+use dolmen_undo::UndoError;
+use dolmen_undo::apply::driver::{Driver, Event};
+use dolmen_undo::request::{Restore, Source, Target, UndoRequest};
+use dolmen_undo::snapshot::revisions::Search;
+use serde_json::json;
+
+use super::client_of;
+use super::tenants::{add_tenant, delete_shop, install};
+use crate::server::Server;
+
+const SECRET: &str = "/registry/secrets/shop/own";
+
+async fn put(client: &Client, key: &str, value: impl Into<String>) {
+    client.put(key.to_owned(), value.into()).await.expect("a write");
+}
+
+async fn delete(client: &Client, key: &str) -> i64 {
+    client.delete(key.to_owned()).await.expect("a deletion").header.expect("a header").revision
+}
+
+/// Creates an object and the [`SECRET`] that it owns, and deletes both. Returns the id of that deletion.
+async fn lose_with_secret(client: &Client, owner: &str, kind: &str) -> i64 {
+    let references = json!([{"kind": kind, "name": "main", "uid": "main"}]);
+    put(client, owner, json!({"kind": kind, "metadata": {"uid": "main"}}).to_string()).await;
+    put(client, SECRET, json!({"metadata": {"uid": "own", "ownerReferences": references}}).to_string()).await;
+    let id = delete(client, owner).await;
+    delete(client, SECRET).await;
+    id
+}
+
+/// Writes a Lease, which counts as two seconds, and five other revisions, `count` times.
+async fn tick(client: &Client, count: usize) {
+    for _ in 0..count {
+        put(client, "/registry/leases/kube-system/manager", r#"{"metadata":{"uid":"lease"}}"#).await;
+        for _ in 0..5 {
+            put(client, "noise", "1").await;
+        }
+    }
+}
+
+async fn write_mebibytes(client: &Client, count: usize) {
+    for at in 0..count {
+        put(client, &format!("large/{at}"), "x".repeat(1 << 20)).await;
+    }
+}
+
+/// The keys that the plan of a request names as not coming back.
+async fn not_back(client: &Client, mut restore: Restore) -> BTreeSet<Bytes> {
+    restore.detect_prefix(client).await.expect("a prefix");
+    let search = Search::for_request(client, &restore).await.expect("a search");
+    let snapshot = search.open(&mut restore).await.expect("a state");
+    let (history, wait) = (client.clone(), Duration::ZERO);
+    let mut driver = Driver { history, wait, watch: wait, may_plan_early: false, report: |_: Event<'_>| {} };
+    let proposal = driver.propose(UndoRequest::Restore(restore), Some(snapshot)).await.expect("a plan");
+    proposal.plan.not_back().into_iter().cloned().collect()
+}
+
+#[tokio::test]
+async fn a_limited_search_of_a_large_store_keeps_its_checks() {
+    let server = Server::start();
+    let client = client_of(&server).await;
+    install(&server, "/registry");
+    let id = lose_with_secret(&client, "/registry/deployments/shop/main", "Deployment").await;
+    tick(&client, 40).await;
+    write_mebibytes(&client, 66).await;
+
+    let prefix = Target::Prefix("/registry/deployments/".into());
+    let old = Restore::new(prefix, Source::Deletion).with_deletions([id]);
+    assert_eq!(not_back(&client, old).await, [SECRET.into()].into());
+
+    let maps: Vec<String> = (0..30).map(|at| format!("/registry/configmaps/shop/{at}")).collect();
+    for key in &maps {
+        put(&client, key, json!({"metadata": {"uid": key}}).to_string()).await;
+    }
+    tick(&client, 10).await;
+    for key in &maps {
+        delete(&client, key).await;
+    }
+    tick(&client, 70).await;
+    delete_shop(&server, "/registry");
+    let shop = Restore::new(Target::Namespaces(vec!["shop".into()]), Source::Deletion);
+    let search = Search::for_request(&client, &shop).await.expect("a search");
+    assert!(
+        matches!(search.open(&mut shop.clone()).await, Err(UndoError::Ambiguous(_))),
+        "a larger deletion came first"
+    );
+    assert!(search.may_miss_choices, "the large values end the search after less than ten minutes");
+
+    // A named key has no other deletion to choose from, so its search ends before the large values.
+    let key = Restore::new(Target::Keys(vec!["/registry/secrets/shop/login".into()]), Source::Deletion);
+    let short = Search::for_request(&client, &key).await.expect("a search");
+    assert!(!short.may_miss_choices && short.searched_after > search.searched_after);
+}
+
+#[tokio::test]
+async fn a_tenant_is_told_what_a_cluster_scoped_object_owned() {
+    let server = Server::start();
+    let client = client_of(&server).await;
+    install(&server, "/registry");
+    let owner = "/registry/clusterroles/main";
+    lose_with_secret(&client, owner, "ClusterRole").await;
+    add_tenant(&server, "readwrite", "/registry/");
+    let user = Some(("blue".to_owned(), "secret".to_owned()));
+    let config = Config { user, ..Config::new([server.client[0].address.to_string()]) };
+    let tenant = Client::connect(config).await.expect("a client");
+    let restore = Restore::new(Target::Keys(vec![owner.into()]), Source::Deletion);
+    assert_eq!(not_back(&tenant, restore).await, [SECRET.into()].into());
+}
