@@ -104,7 +104,10 @@ impl Tree {
         if let Some(value) = bucket("key") {
             tree.parts = walker.parts(root, value);
             // No parent says where the top page must begin, so it counts only if nothing speaks against it.
-            if has_lost(&tree.parts) || root_of(value).is_some_and(|top| tree.is_below_a_branch(&walker, top)) {
+            if has_lost(&tree.parts)
+                || root_of(value).is_some_and(|top| tree.is_below_a_branch(&walker, top))
+                || tree.follows_a_current_branch(&walker)
+            {
                 tree.parts.splice(..0, lost_beginning(&tree.parts, records, 0..records.next_id()));
             }
         }
@@ -127,6 +130,22 @@ impl Tree {
         };
         let mut branches = walker.branches_with_sibling_before(top).into_iter();
         branches.any(|branch| !reaches_compaction(&self.parts) || has_more_keys(branch))
+    }
+
+    /// Whether a whole branch lies before the tree, and nothing shows that a compaction has removed any of its records.
+    /// It is then the sibling of the top page, although their parent is gone.
+    fn follows_a_current_branch(&self, walker: &Walker<'_>) -> bool {
+        let records = walker.records;
+        let Some(first) = self.parts.iter().flat_map(Part::records).next() else { return false };
+        let branches = walker.whole_branches_before(first);
+        let in_branches = branches.iter().flatten().flat_map(Part::records);
+        let mut last_compacted: HashMap<KeyId, Revision> =
+            in_branches.map(|id| (records[id].key, Revision::default())).collect();
+        for record in records.all.iter().filter(|record| Some(record.main) <= self.compact()) {
+            last_compacted.entry(record.key).and_modify(|last| *last = record.revision().max(*last));
+        }
+        let is_kept = |record: &Record| last_compacted[&record.key] <= record.revision() && !record.is_tombstone;
+        branches.iter().any(|parts| parts.iter().flat_map(Part::records).all(|id| is_kept(&records[id])))
     }
 
     fn compact(&self) -> Option<i64> {
@@ -267,6 +286,15 @@ impl<'a> Walker<'a> {
             before.is_some_and(|at| kind_and_key(children[at].1) == Some((is_branch, children[at].0.to_vec())))
         };
         self.pages.by_number.iter().filter(|(_, page)| has_sibling(page)).map(|(number, _)| *number).collect()
+    }
+
+    /// The parts of each branch that has all its leaves, and ends before this record.
+    fn whole_branches_before(&self, id: RecordId) -> Vec<Vec<Part>> {
+        let (key, revision) = (self.bolt_key(id), self.records[id].revision());
+        let is_before = |page: &Page| matches!(page, Page::Branch(children) if children[children.len() - 1].0 < key);
+        let before = self.pages.by_number.iter().filter(|(_, page)| is_before(page));
+        let parts = before.map(|(number, _)| self.parts_below(*number));
+        parts.filter(|parts| !has_lost(parts) && keys::end_of(parts, self.records) <= revision).collect()
     }
 
     fn bolt_key(&self, id: RecordId) -> Vec<u8> {

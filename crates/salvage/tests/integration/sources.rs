@@ -126,6 +126,22 @@ fn a_top_page_that_has_a_sibling_is_only_a_part_of_the_tree() {
     assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
 }
 
+#[test]
+fn a_top_page_after_a_branch_that_no_compaction_has_touched_is_only_a_part_of_the_tree() {
+    let member = aged(&old_keys(), &[compact(KEYS as i64 + 1)]);
+    edit(&member.database(), |bytes| {
+        // No page names both the branch and the top page.
+        let (top, free) = (top_page(bytes), bytes.len() / PAGE_SIZE);
+        let all_but_last = page(bytes, top).count - 1;
+        bytes.extend_from_within(top * PAGE_SIZE..(top + 1) * PAGE_SIZE);
+        bytes[free * PAGE_SIZE..][..8].copy_from_slice(&(free as u64).to_le_bytes());
+        bytes[free * PAGE_SIZE + 10..][..2].copy_from_slice(&all_but_last.to_le_bytes());
+        replace_by_child(bytes, top, 1);
+    });
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
+}
+
 /// Commits the records and positions of another database. The earlier pages stay in the file.
 fn commit_state(database: &mut Vec<u8>, records: &BTreeMap<Bytes, Bytes>, other: &[u8]) {
     commit(database, |edit| {
