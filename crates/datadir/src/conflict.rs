@@ -1,24 +1,32 @@
 //! A directory with both Dolmen's store and a database of etcd, and the two ways out of it.
 //!
 //! The database is from an etcd that has served on these files, or from a restore that was copied over them. Only the
-//! operator knows which data is meant. Each way only moves files, and last the one whose absence lets a start continue.
+//! operator knows which data is meant. Neither way deletes data. Each moves last the file whose absence lets a start
+//! continue, so a directory is still refused if its command fails or is interrupted.
 
 use std::path::{Path, PathBuf};
 
-use dolmen_env::Disk;
+use dolmen_bolt::{BoltReader, has_trailer};
+use dolmen_env::{Disk, OpenMode};
 use dolmen_node::{Layout, StartError};
+use dolmen_types::Index;
 use dolmen_wal::Wal;
 
 use crate::copies::{Program, names_in};
-use crate::files::{DiskError, IoContext, parent_of};
-use crate::found;
+use crate::files::{DiskError, FileReader, IoContext, parent_of};
+use crate::found::{self, EtcdMember};
 use crate::replace::{MEMBER_FILES, has_separate_log, is_log_file};
 
 /// The folder in the data directory for etcd's files, if the operator keeps Dolmen's.
 pub(crate) const UNUSED_DIR: &str = "member.unused";
 
-/// Turns a path into one word of a shell.
-type Quote<'a> = &'a dyn Fn(&str) -> String;
+/// The folder in `member` into which a database without a log is restored.
+pub(crate) const SCRATCH_DIR: &str = "dolmen.restored";
+
+/// Turns a text into one word of a shell.
+pub(crate) type Quote<'a> = &'a dyn Fn(&str) -> String;
+/// The same for a path.
+type Word<'a> = &'a dyn Fn(&Path) -> String;
 
 /// A store and a database in one directory.
 #[derive(Debug)]
@@ -27,12 +35,24 @@ pub struct Conflict {
     /// Leaves Dolmen's files.
     keep: Move,
     kept: Kept,
-    /// Leaves etcd's files, or none if the database has no log.
+    /// Dolmen's files, apart from the store.
     replace: Move,
-    /// Whether the database has a log with which it can be imported.
-    has_log: bool,
-    /// Whether that log is the member's own, which an etcd has continued.
+    database: Database,
+    /// Whether the database's log is the member's own, which an etcd has continued.
     has_run_here: bool,
+}
+
+/// What it takes to serve the database.
+#[derive(Debug)]
+enum Database {
+    /// It has a log with which it can be imported.
+    WithLog,
+    /// A restore into `scratch` gives it a log. That folder is in `member`, so that one rename exchanges the databases.
+    WithoutLog {
+        scratch: PathBuf,
+        has_log_dir: bool,
+    },
+    Unreadable,
 }
 
 /// What is left of the member without etcd's files.
@@ -62,8 +82,25 @@ impl Conflict {
         let is_only_segment = files_in(&layout.wal, &|name| name.ends_with(".wal"))?.len() == 1;
         let restored_log = Wal::founding_segment(disk, &layout.wal).ok().flatten();
         let restored_log = restored_log.filter(|_| !is_only_segment || fault.is_some());
-        let is_importable = || found::inspect(disk, layout).is_ok();
-        let has_log = restored_log.is_some() && !is_only_segment || is_importable();
+        let is_importable = || found::inspect(disk, layout).is_ok_and(|found| knows_owner_of_log(&found));
+        let db = layout.snap().join("db");
+        let database = match disk
+            .open(&db, OpenMode::Read)
+            .ok()
+            .and_then(|file| BoltReader::open(FileReader(file)).ok())
+        {
+            None => Database::Unreadable,
+            Some(reader) => {
+                let is_saved_snapshot = reader.file().0.len().is_ok_and(has_trailer);
+                if !is_saved_snapshot && (restored_log.is_some() && !is_only_segment || is_importable()) {
+                    Database::WithLog
+                } else {
+                    let scratch = unused_path(disk, &layout.member.join(SCRATCH_DIR))?;
+                    Database::WithoutLog { scratch, has_log_dir: disk.exists(&layout.wal).doing("stat", &layout.wal)? }
+                }
+            }
+        };
+        let has_log = matches!(database, Database::WithLog);
 
         let kept = match fault {
             None => Kept::Whole,
@@ -71,25 +108,18 @@ impl Conflict {
             Some(_) => Kept::Unknown,
         };
         let mut of_etcd = Vec::from_iter(restored_log.clone().filter(|_| !matches!(kept, Kept::Incomplete)));
-        of_etcd.extend(files_in(&layout.snap(), &|name| name.ends_with(".snap"))?);
-        of_etcd.push(layout.snap().join("db"));
+        let snap_files = files_in(&layout.snap(), &|name| name.ends_with(".snap"))?;
+        of_etcd.extend(snap_files.iter().cloned());
+        of_etcd.push(db);
         let keep = Move { files: of_etcd, to: unused_path(disk, &data_dir.join(UNUSED_DIR))? };
 
         let has_run_here = has_log && restored_log.is_none();
         let mut of_dolmen = files_in(&layout.wal, &|name| is_log_file(name) && !has_run_here)?;
         of_dolmen.retain(|file| !has_log || Some(file) != restored_log.as_ref());
         of_dolmen.extend(files_in(&layout.member, &|name| MEMBER_FILES.contains(&name))?);
-        let to = if has_log {
-            data_dir.join(Program::Dolmen.next_name(disk, layout)?)
-        } else {
-            of_dolmen.extend(files_in(&layout.member, &|name| name == "wal" && has_separate_log(layout))?);
-            of_dolmen.push(layout.snap());
-            // A restore needs an empty data directory.
-            of_dolmen.extend(Program::Dolmen.copies_in(disk, data_dir)?);
-            unused_path(disk, &absolute(data_dir).with_added_extension("old"))?
-        };
-        of_dolmen.push(layout.store());
-        Ok(Self { layout: layout.clone(), keep, kept, replace: Move { files: of_dolmen, to }, has_log, has_run_here })
+        of_dolmen.extend(snap_files.into_iter().filter(|_| !has_log));
+        let replace = Move { files: of_dolmen, to: data_dir.join(Program::Dolmen.next_name(disk, layout)?) };
+        Ok(Self { layout: layout.clone(), keep, kept, replace, database, has_run_here })
     }
 
     /// Whether the database is from an etcd that has continued the member's own log.
@@ -106,7 +136,7 @@ impl Conflict {
         )
     }
 
-    /// Both ways out, with their commands. `member_flags` say who the member is in a restore, and are inserted as they are.
+    /// The ways out, with their commands. `member_flags` say who the member is in a restore, and are inserted as they are.
     pub fn ways_out(&self, quote: Quote<'_>, member_flags: &str) -> String {
         let word = |path: &Path| quote(&absolute(path).to_string_lossy());
         let data_dir = parent_of(&self.layout.member);
@@ -123,31 +153,65 @@ impl Conflict {
                  has the data, `dolmen salvage {dir}{wal_flag} --to salvaged.db` makes a snapshot of what is left."
             ),
         };
-        let restore = (!self.has_log).then(|| {
-            let db = word(&self.replace.to.join("snap/db"));
-            format!(" && dolmen utl snapshot restore {db} --skip-hash-check --data-dir {dir}{wal_flag} {member_flags}")
-        });
-        format!(
-            "To keep Dolmen's data, move this file away: `{}`.{repair} To serve the database instead, move Dolmen's files \
-             away: `{}{}`",
-            self.keep.command(data_dir, quote),
-            self.replace.command(data_dir, quote),
-            restore.unwrap_or_default()
-        )
+        let inside = |path: &Path| word_in(data_dir, path, quote);
+        let keep = format!("cd {dir} && {}", self.keep.command(&[], &inside));
+        let serve = match &self.database {
+            Database::WithLog => format!(
+                "To serve the database instead, move Dolmen's files away: `cd {dir} && {}`",
+                self.replace.command(&[self.layout.store()], &inside)
+            ),
+            Database::WithoutLog { scratch, has_log_dir } => format!(
+                "To serve the database instead, restore it and move Dolmen's files away: `cd {dir} && {}`",
+                self.restore_command(scratch, *has_log_dir, member_flags, &inside)
+            ),
+            Database::Unreadable => "The database cannot be opened, so it cannot be served instead".to_owned(),
+        };
+        format!("To keep Dolmen's data, move this file away: `{keep}`.{repair} {serve}")
+    }
+
+    /// Nothing moves before the restore has succeeded. Until the last step, `member` has both a database and the store.
+    fn restore_command(&self, scratch: &Path, has_log_dir: bool, member_flags: &str, word: Word<'_>) -> String {
+        let (layout, new) = (&self.layout, Layout::new(scratch, None));
+        let (db, aside, scratch) = (word(&layout.snap().join("db")), word(&self.replace.to), word(scratch));
+        let new_log = word(&new.wal) + if has_log_dir { "/*" } else { "" };
+        [
+            format!("dolmen utl snapshot restore {db} --skip-hash-check --data-dir {scratch} {member_flags}"),
+            self.replace.command(&[], word),
+            format!("cp {db} {aside}"),
+            format!("mv -f {}/* {}", word(&new.snap()), word(&layout.snap())),
+            format!("mv {new_log} {}", word(&layout.wal)),
+            format!("rm -r {scratch}"),
+            format!("mv {} {aside}", word(&layout.store())),
+        ]
+        .join(" && ")
     }
 }
 
 impl Move {
-    fn command(&self, data_dir: &Path, quote: Quote<'_>) -> String {
-        let data_dir = absolute(data_dir);
-        let word = |path: &PathBuf| {
-            let path = absolute(path);
-            let inside = path.strip_prefix(&data_dir).ok().filter(|inside| !inside.to_string_lossy().starts_with('-'));
-            quote(&inside.unwrap_or(&path).to_string_lossy())
-        };
-        let (files, to) = (self.files.iter().map(word).collect::<Vec<_>>().join(" "), word(&self.to));
-        format!("cd {} && mkdir {to} && mv {files} {to}", quote(&data_dir.to_string_lossy()))
+    /// Also moves `last`, after its own files.
+    fn command(&self, last: &[PathBuf], word: Word<'_>) -> String {
+        let files: Vec<String> = self.files.iter().chain(last).map(|file| word(file)).collect();
+        let to = word(&self.to);
+        if files.is_empty() { format!("mkdir {to}") } else { format!("mkdir {to} && mv {} {to}", files.join(" ")) }
     }
+}
+
+/// Whether the log's member is one of the database's. Another cluster may have reached the same position.
+fn knows_owner_of_log(found: &EtcdMember) -> bool {
+    let id = found.log.metadata.node_id.to_string();
+    let members = found.reader.bucket(b"members").ok().flatten();
+    // Before etcd's first commit, all is in the log.
+    found.applied == Index::ZERO || members.is_some_and(|members| matches!(members.get(id.as_bytes()), Ok(Some(_))))
+}
+
+/// A path as a word of a command that runs in `dir`.
+fn word_in(dir: &Path, path: &Path, quote: Quote<'_>) -> String {
+    let path = absolute(path);
+    let inside = path.strip_prefix(absolute(dir)).ok().filter(|inside| {
+        let text = inside.to_string_lossy();
+        !text.is_empty() && !text.starts_with('-')
+    });
+    quote(&inside.unwrap_or(&path).to_string_lossy())
 }
 
 fn absolute(path: &Path) -> PathBuf {

@@ -12,6 +12,7 @@ use rustix::fs::{self, FileType, Gid, Mode, OFlags, Stat, Uid};
 use rustix::io::{Errno, Result};
 
 use crate::build_dir::FOLDER;
+use crate::conflict::SCRATCH_DIR;
 use crate::files::parent_of;
 use crate::report::{Level, Report};
 
@@ -105,7 +106,9 @@ fn owner_of(dir: &Path) -> Option<Stat> {
 }
 
 fn owner_of_parent(dir: &Path) -> Option<Stat> {
-    fs::stat(parent_of(dir)).ok().filter(|parent| (1..FIRST_REGULAR_UID).contains(&parent.st_uid))
+    let is_in_member = dir.file_name().is_some_and(|name| name.as_bytes().starts_with(SCRATCH_DIR.as_bytes()));
+    let is_heir = |user: u32| user != 0 && (user < FIRST_REGULAR_UID || is_in_member);
+    fs::stat(parent_of(dir)).ok().filter(|parent| is_heir(parent.st_uid))
 }
 
 /// Whether a data directory has only what a killed restore has made, which may have created it too.

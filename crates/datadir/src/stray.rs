@@ -6,7 +6,8 @@
 //!
 //! * It is empty, or the log has its position and all its values. Otherwise somebody has put it there, to be served.
 //! * etcd has never served from it, so no client has seen data that may differ from the store's. At each start, etcd
-//!   proposes its name and client URLs, and serves only once it has applied that entry.
+//!   proposes its name and client URLs, and serves only once it has applied that entry. A database with data that has
+//!   applied an earlier start of this member lacks the proof too: it may be the one from before the migration.
 
 use std::collections::BTreeSet;
 
@@ -48,8 +49,11 @@ fn prove_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> Option<bool>
         let count = log.entries.iter().position(|entry| entry.position() == applied)? + 1;
         database.has_only_values_of(&log.entries[..count])?
     };
+    let is_applied = |entry: &&Entry| entry.position().index <= applied.index;
     let since = log.entries.iter().filter(|entry| entry.position().index > stored);
-    Some(is_from_log && !has_served(log.metadata.node_id, applied.index, since))
+    let member = log.metadata.node_id;
+    let may_be_earlier = has_data && has_served(member, applied.index, log.entries.iter().take_while(is_applied));
+    Some(is_from_log && !may_be_earlier && !has_served(member, applied.index, since))
 }
 
 struct Database {
@@ -110,7 +114,7 @@ fn add_puts(txn: TxnRequest, puts: &mut Vec<PutRequest>) {
     }
 }
 
-/// Whether the entries after the store's position show that `member` has served from a database that is at `applied`.
+/// Whether `entries` show that `member` has served from a database that is at `applied`.
 fn has_served<'a>(member: MemberId, applied: Index, entries: impl Iterator<Item = &'a Entry>) -> bool {
     let mut requests = entries
         .filter(|entry| entry.r#type == EntryType::EntryNormal as i32)

@@ -44,6 +44,11 @@ fn put_through(member: u64) -> InternalRaftRequest {
 
 /// A member with its store at index 1, and its log at 4. An etcd has appended `requests` from index 5 on.
 fn member(requests: &[InternalRaftRequest]) -> SimDisk {
+    member_at(1, requests)
+}
+
+/// The same with its store at index `stored`.
+fn member_at(stored: u64, requests: &[InternalRaftRequest]) -> SimDisk {
     let sim = SimDisk::new(1);
     let disk = disk_of(&sim);
     disk.create_dir_all(&layout().snap()).unwrap();
@@ -53,11 +58,13 @@ fn member(requests: &[InternalRaftRequest]) -> SimDisk {
     let later = [OTHER; 3].map(put_through).into_iter().chain(requests.iter().cloned()).zip(2..);
     let later =
         later.map(|(it, index)| Entry { term: TERM, index, data: it.encode_to_vec().into(), ..Entry::default() });
-    let entries: Vec<Entry> = [first.clone()].into_iter().chain(later).collect();
-    wal.append(Some(&HardState { term: TERM, vote: OWN, commit: 4 }), &entries).unwrap();
+    let entries: Vec<Entry> = [first].into_iter().chain(later).collect();
+    wal.append(Some(&HardState { term: TERM, vote: OWN, commit: stored.max(4) }), &entries).unwrap();
     wal.close().unwrap();
     let mut store = machine(&disk, &layout().store());
-    store.apply(&first, Mono::default()).unwrap();
+    for entry in &entries[..stored as usize] {
+        store.apply(entry, Mono::default()).unwrap();
+    }
     store.commit();
     while let Some(job) = store.store_mut().log().next_job(Mono::default(), Hint::Sync) {
         store.store_mut().log().finish_job(job.run().unwrap());
@@ -137,4 +144,12 @@ fn a_database_from_elsewhere_is_not_put_aside() {
     let sim = member(&[]);
     put(&sim, "/d/member/snap/0000000000000001-0000000000000001.snap", b"");
     assert!(!is_put_aside(&sim, &file_of(&database(1, 1, None))), "the restore of an empty cluster");
+}
+
+#[test]
+fn the_database_from_before_the_migration_is_not_put_aside() {
+    let sim = || member_at(8, &[start_of(OWN), put_through(OWN), start_of(OWN), put_through(OWN)]);
+    assert!(!is_put_aside(&sim(), &file_of(&database(6, TERM, Some("logged")))));
+    assert!(is_put_aside(&sim(), &file_of(&database(4, TERM, Some("logged")))), "it has applied no start");
+    assert!(is_put_aside(&sim(), &file_of(&database(0, 0, None))), "it has applied nothing");
 }

@@ -27,7 +27,7 @@ use crate::process::cgroup::{self, Periods};
 use crate::process::disk::{self, Disk};
 use crate::services::{self, certificates};
 use crate::shadow::Shadow;
-use crate::startup::{imported, misplaced, run_marker};
+use crate::startup::{data_dir, imported, misplaced, run_marker};
 
 /// Throttling is reported for this many of these intervals: five minutes.
 const THROTTLING_INTERVAL: Duration = Duration::from_secs(30);
@@ -62,6 +62,10 @@ impl Host {
         if let Some(unclean) = run_marker::create(&host.config.data_dir, RealClock::unix_millis() as i64) {
             host.conditions.record(unclean);
         }
+        if !host.config.unsafe_no_sync {
+            run_marker::sync(&dolmen_env::RealDisk, &host.config.data_dir);
+        }
+        data_dir::warn_of_root_files(&host.config);
         host.conditions.set(&[Kind::FilesMisplaced], misplaced::report(&host.config));
         tokio::spawn(host.clone().follow_ports(clients));
         tokio::spawn(host.clone().follow_membership(node));

@@ -79,6 +79,7 @@ fn serve_repeatedly(config: &Config) -> Result<ExitCode, Failure> {
         let shadow = Shadow::new(config).map_err(shadow::join::refused)?;
         // A failure is logged here, before dropping the runtime waits for its blocking tasks.
         let end = runtime.block_on(serve(config.clone(), shadow.clone()));
+        data_dir::warn_of_root_files(config);
         match end.unwrap_or_else(|failure| End::Exit(failed(failure))) {
             End::FilesReturned => {
                 drop((runtime, shadow));
@@ -120,7 +121,7 @@ async fn serve(config: Config, shadow: Option<Arc<Shadow>>) -> Result<End, Failu
     data_dir::prepare(&*disk, &config.data_dir)?;
     statefulset::peer_ca::prepare(&config)?;
     let ports = Ports::open(&config);
-    data_dir::hand_over_certificates(&config.data_dir);
+    data_dir::hand_over_certificates(&config);
     let mut ports = ports.map_err(|error| other_etcd::cannot_listen(error, &layout))?;
     let mut registration = shadow::registration::listen(&config, &mut ports);
     let Ports { peer, client: clients, secrets, connection_limits } = ports;

@@ -3,9 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use dolmen_cli::shell;
+use dolmen_datadir::{Layout, RootFiles};
 use dolmen_env::{Disk, inherit_owner};
 
-use crate::config::{shadow, statefulset};
+use crate::config::{Config, shadow, statefulset};
 use crate::process::failure::Failure;
 
 /// The expected entries of a data directory: its data, certificates it has generated, and its files as a pod or shadow.
@@ -29,14 +31,25 @@ pub fn prepare(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives the certificates that root has generated to the owner of the data directory.
-pub fn hand_over_certificates(data_dir: &Path) {
-    let entries = |dir: &Path| dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    let fixtures = data_dir.join("fixtures");
-    inherit_owner(&fixtures);
-    for folder in entries(&fixtures) {
-        inherit_owner(&folder);
-        entries(&folder).for_each(|file| inherit_owner(&file));
+/// Gives the certificates that root has generated for `--auto-tls` and `--peer-auto-tls` to the owner of the data directory.
+pub fn hand_over_certificates(config: &Config) {
+    for (is_generated, folder) in [(config.auto_tls, "client"), (config.peer_auto_tls, "peer")] {
+        for name in ["cert.pem", "key.pem"].into_iter().filter(|_| is_generated) {
+            hand_over(&config.data_dir, &config.data_dir.join("fixtures").join(folder).join(name));
+        }
+    }
+}
+
+/// Gives what root has created at `path`, and the folders that lead there, to the owner of `data_dir`. Stops at a link.
+pub fn hand_over(data_dir: &Path, path: &Path) {
+    let below: Vec<&Path> = path.ancestors().take_while(|it| it.starts_with(data_dir) && *it != data_dir).collect();
+    below.into_iter().rev().take_while(|it| !it.is_symlink()).for_each(inherit_owner);
+}
+
+/// Warns if this process, as root, has left files that the owner of the data directory cannot use.
+pub fn warn_of_root_files(config: &Config) {
+    if let Some(files) = RootFiles::find(&Layout::new(&config.data_dir, config.wal_dir.as_deref())) {
+        tracing::warn!(hint = files.advice(&shell::quote), "files in another user's directory belong to root");
     }
 }
 

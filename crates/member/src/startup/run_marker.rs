@@ -1,11 +1,11 @@
 //! Notices that the previous process did not shut down cleanly, by a file that exists while a member runs.
 //!
-//! The file lists the times of recent unclean starts. It is not synced, and errors are ignored. While it exists, a start
-//! takes no slot of the log for outdated (`crates/wal/src/identity.rs`).
+//! The file lists the times of recent unclean starts. While it exists, a start takes no slot of the log for outdated
+//! (`crates/wal/src/identity.rs`), so it is synced. Errors are ignored: a member must start on a full disk, too.
 
 use std::path::{Path, PathBuf};
 
-use dolmen_env::Disk;
+use dolmen_env::{Disk, OpenMode};
 use dolmen_types::conditions::{Condition, Kind};
 
 /// Maximum number of unclean starts that are remembered.
@@ -41,7 +41,31 @@ fn write(path: &Path, starts: &[i64]) -> std::io::Result<()> {
     starts.iter().try_for_each(|time| writeln!(file, "{time}"))
 }
 
+/// Makes the file survive a power loss.
+pub fn sync(disk: &dyn Disk, data_dir: &Path) {
+    let layout = dolmen_node::Layout::new(data_dir, None);
+    let _best_effort = disk.open(&layout.run_marker(), OpenMode::ReadWrite).and_then(|file| file.sync_data());
+    let _best_effort = disk.sync_dir(&layout.member);
+}
+
 /// Records an orderly stop.
 pub fn remove(disk: &dyn Disk, data_dir: &Path) {
     let _only_informs = disk.remove_file(&path(data_dir));
+}
+
+#[cfg(test)]
+mod tests {
+    use dolmen_env::{PowerLoss, SimDisk};
+
+    use super::*;
+
+    #[test]
+    fn the_marker_survives_a_power_loss() {
+        let (disk, data_dir) = (SimDisk::new(1), Path::new("/d"));
+        disk.create_dir_all(&data_dir.join("member")).expect("space");
+        disk.open(&path(data_dir), OpenMode::Truncate).expect("space");
+        sync(&disk, data_dir);
+        disk.power_loss(PowerLoss::LoseAll);
+        assert!(disk.exists(&path(data_dir)).expect("readable"));
+    }
 }

@@ -3,6 +3,7 @@
 //! The certificate is kept on the volume, so that a member restarts without the API; the CA's key is not. The ports reload
 //! the files when they change.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use super::messages::{self, Notice, Notices};
 use crate::config::Config;
 use crate::config::statefulset::{PeerFiles, StatefulSet};
 use crate::process::failure::{Failure, explained};
+use crate::startup::data_dir::hand_over;
 
 const CERTIFICATE: &str = "ca.crt";
 const KEY: &str = "ca.key";
@@ -37,7 +39,7 @@ pub fn prepare(config: &Config) -> Result<(), Failure> {
     if files.server(Port::Peer).is_ok() {
         return Ok(());
     }
-    let issued = Authority::generate().and_then(|ca| issue(&ca, set, &PeerFiles::of(&config.data_dir)));
+    let issued = Authority::generate().and_then(|ca| issue(&ca, set, &config.data_dir));
     issued.map_err(|error| Failure::of_ports(explained(&error)))
 }
 
@@ -71,7 +73,7 @@ async fn follow(pod: &Pod, name: &str, issuer: &mut Option<Authority>) -> Result
     let ca = read(&secret)
         .ok_or_else(|| invalid(format!("the Secret {name} must have both {CERTIFICATE} and {KEY}, or neither")))?;
     if issuer.as_ref() != Some(&ca) {
-        issue(&ca, &pod.set, &PeerFiles::of(&pod.volume.data_dir)).map_err(|error| match error {
+        issue(&ca, &pod.set, &pod.volume.data_dir).map_err(|error| match error {
             TlsError::Write { .. } => {
                 (explained(&error), "make the volume writable; the pod retries automatically".into())
             }
@@ -88,8 +90,11 @@ fn read(secret: &Object) -> Option<Authority> {
     Some(Authority { certificate: text(CERTIFICATE)?, key: text(KEY)? })
 }
 
-fn issue(ca: &Authority, set: &StatefulSet, files: &PeerFiles) -> Result<(), TlsError> {
+fn issue(ca: &Authority, set: &StatefulSet, data_dir: &Path) -> Result<(), TlsError> {
+    let PeerFiles { cert, key, ca: trusted } = PeerFiles::of(data_dir);
     let url = set.url(set.ordinal);
     let host = url.host_port().map_or(url.address.as_str(), |(host, _)| host);
-    ca.issue(&set.pod(set.ordinal), host, [&files.cert, &files.key, &files.ca])
+    let issued = ca.issue(&set.pod(set.ordinal), host, [&cert, &key, &trusted]);
+    [cert, key, trusted].iter().for_each(|file| hand_over(data_dir, file));
+    issued
 }

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use dolmen_datadir::{Misplacement, misplaced};
+use dolmen_datadir::{Misplacement, State, examine, misplaced};
 use dolmen_env::RealDisk;
 use dolmen_harness::outcome::Outcome;
 use dolmen_node::Layout;
@@ -95,6 +95,53 @@ fn a_database_without_its_log_has_two_ways_out() {
     let site = Site::new();
     site.restore("--data-dir new");
     site.try_both_ways("cp -a new/member/snap data/member", None);
+}
+
+#[test]
+fn a_way_out_that_fails_or_is_interrupted_leaves_a_refused_directory() {
+    let site = Site::new();
+    site.shell("cp saved.db data/member/snap/db && touch data/unrelated").ok();
+    let layout = Layout::new(&site.path("data"), None);
+    let is_refused = || matches!(examine(&RealDisk, &layout, false), Ok(State::Conflict(_)));
+    let refusal = site.start().refusal().exits(1);
+    let command = refusal.suggestion(" member/store ");
+
+    let before = contents(&site.path("data"));
+    site.shell(&command.replace("--name=n", "--name=stale")).exits(1);
+    untouched(&before, &site.path("data"));
+
+    let (enter, steps) = command.split_once(" && ").expect("it begins with cd");
+    for step in steps.split(" && ") {
+        assert!(is_refused(), "before {step}");
+        site.shell(&format!("{enter} && {step}")).ok();
+    }
+    site.shell("ls data/member.dolmen/store/MANIFEST && cmp saved.db data/member.dolmen/db").ok();
+    site.serves("restored");
+}
+
+#[test]
+fn only_a_database_of_the_logs_member_is_served_with_that_log() {
+    let site = Site::new();
+    site.shell("dolmen utl export --data-dir data --to own && mv data/member/wal log").ok();
+    site.shell("truncate -s 1M own/member/wal/*.wal && cp -a own/member/{snap,wal} data/member").ok();
+    let layout = Layout::new(&site.path("data"), None);
+    let ways_out = |script: &str| {
+        site.shell(script).ok();
+        let Ok(State::Conflict(conflict)) = examine(&RealDisk, &layout, false) else { panic!("no conflict: {script}") };
+        conflict.ways_out(&str::to_owned, "")
+    };
+    let restores = |script: &str| ways_out(script).contains("snapshot restore");
+    assert!(!restores("true"));
+    assert!(restores("truncate -s +32 data/member/snap/db"), "a saved snapshot");
+
+    // Both databases are at the position of this log.
+    site.restore("--data-dir new");
+    site.restore("--data-dir other --initial-cluster-token other");
+    assert!(!restores("rm -r data/member/{snap,wal} && mv new/member/* data/member"));
+    assert!(restores("cp other/member/snap/db data/member/snap"), "another cluster");
+
+    let empty = ways_out(": > data/member/snap/db");
+    assert!(empty.contains("cannot be opened") && !empty.contains("To serve"), "{empty}");
 }
 
 /// Continues the stopped member's log and store until the first two segments are gone. The slots are in `slots_dir`.
@@ -225,4 +272,44 @@ fn root_leaves_nothing_of_its_own_in_another_users_directory() {
         }
         check(command);
     }
+}
+
+#[test]
+fn root_gives_away_only_the_certificates_of_the_member() {
+    if !is_root() {
+        return;
+    }
+    let site = Site::new();
+    site.shell("mv data/fixtures/peer elsewhere && : > data/member/snap/db").ok();
+    give_to_nobody(&site.path("data"));
+    site.shell("chown --reference=data elsewhere && ln -s $PWD/elsewhere data/fixtures/peer").ok();
+    site.shell("touch data/fixtures/client/other && rm data/fixtures/client/*.pem").ok();
+    site.start().refusal().exits(1);
+    let of_root = site.shell("find data/fixtures elsewhere -type f -user root | sort").ok().stdout;
+    assert_eq!(of_root, "data/fixtures/client/other\nelsewhere/cert.pem\nelsewhere/key.pem\n");
+}
+
+#[test]
+fn root_prints_the_command_for_files_that_it_could_not_give_away() {
+    if !is_root() {
+        return;
+    }
+    let site = Site::new();
+    give_to_nobody(&site.path("data"));
+    site.shell("mv data/member/wal log && chown root log && chmod 2770 log").ok();
+    let exported = site.shell("dolmen utl export --in-place --data-dir data --wal-dir log").ok();
+    site.shell(exported.suggestion("chown -R")).ok();
+    assert_eq!(site.shell("find data log -user root").ok().stdout, "");
+}
+
+#[test]
+fn a_way_out_that_root_runs_leaves_the_member_to_its_user() {
+    if !is_root() {
+        return;
+    }
+    let site = Site::new();
+    site.shell("cp saved.db data/member/snap/db").ok();
+    give_to_nobody(&site.path("data"));
+    site.shell(site.start().refusal().suggestion(" member/store ")).ok();
+    assert_eq!(site.shell("find data/member -user root").ok().stdout, "");
 }

@@ -65,7 +65,9 @@ fn defrag(data_dir: &str, timeout_ns: i64) -> Result<(), String> {
 /// Defragments the store of a Dolmen member.
 fn defrag_member(data_dir: &str) -> Result<(), String> {
     let start = Instant::now();
-    let (before, after) = dolmen_datadir::defragment(Path::new(data_dir)).map_err(|error| with_causes(&error))?;
+    let outcome = dolmen_datadir::defragment(Path::new(data_dir));
+    super::export::warn_of_root_files(&dolmen_datadir::Layout::new(Path::new(data_dir), None));
+    let (before, after) = outcome.map_err(|error| with_causes(&error))?;
     let [before, after] = [before, after].map(|sizes| Sizes { size: sizes.total_bytes, in_use: sizes.live_bytes });
     finished(data_dir, before, after, start);
     Ok(())

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use dolmen_cli::{Args, Call, Command, Failure, Flag, note, print, shell};
-use dolmen_datadir::{ExportOptions, InPlaceOptions, Layout, Replaced, export, export_in_place};
+use dolmen_datadir::{ExportOptions, InPlaceOptions, Layout, Replaced, RootFiles, export, export_in_place};
 
 use super::datadir::{ProgressReporter, with_causes};
 use super::failed;
@@ -75,6 +75,7 @@ fn in_place(call: &Call) -> Result<(), Failure> {
     let mut reporter = ProgressReporter::new("exporting", "datadir/export");
     let outcome = export_in_place(&options, &mut reporter);
     reporter.finish();
+    warn_of_root_files(&options.layout);
     print_replaced(&outcome.map_err(|error| failed(with_causes(&error)))?);
     Ok(())
 }
@@ -86,6 +87,12 @@ pub(super) fn given(call: &Call, name: &str) -> Option<String> {
 /// The member that [`DATA_DIR`] and [`WAL_DIR`] name.
 pub(super) fn layout(call: &Call) -> Layout {
     Layout::new(Path::new(call.text("data-dir")), given(call, "wal-dir").as_deref().map(Path::new))
+}
+
+pub(super) fn warn_of_root_files(layout: &Layout) {
+    if let Some(files) = RootFiles::find(layout) {
+        note(format!("Warning: {}", files.advice(&shell::quote)));
+    }
 }
 
 pub(super) fn print_replaced(replaced: &Replaced) {

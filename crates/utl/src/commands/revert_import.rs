@@ -8,7 +8,7 @@ use dolmen_datadir::{EtcdCopy, RevertOptions, revert};
 use dolmen_env::RealDisk;
 
 use super::datadir::with_causes;
-use super::export::{DATA_DIR, WAL_DIR, given, layout, print_replaced};
+use super::export::{DATA_DIR, WAL_DIR, given, layout, print_replaced, warn_of_root_files};
 use super::failed;
 
 pub(super) static COMMAND: Command = Command {
@@ -45,6 +45,7 @@ fn run(call: &Call) -> Result<(), Failure> {
         return Ok(());
     }
     let reverted = revert(&options);
+    warn_of_root_files(&options.layout);
     print_replaced(&reverted.map_err(|error| failed(with_causes(&error)))?);
     Ok(())
 }

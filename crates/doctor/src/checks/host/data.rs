@@ -113,7 +113,13 @@ pub fn conflict(host: &Host) -> Option<Verdict> {
     let flags: Vec<String> =
         names.iter().filter_map(|name| Some(format!("--{name}={}", host.setup.flags.get(*name)?))).collect();
     let verdict = host.fail(format!("cannot start, because {} has two sets of data", host.data_dir()));
-    let ways_out = conflict.ways_out(&shell::quote, &shell::join(&flags));
+    let mut ways_out = conflict.ways_out(&shell::quote, &shell::join(&flags));
+    let unknown: Vec<&str> =
+        names.into_iter().filter(|name| host.setup.unresolved.iter().any(|it| it == name)).collect();
+    if !unknown.is_empty() {
+        ways_out +=
+            &format!(". If that command has a restore, first add the member's --{} to it", unknown.join(" and --"));
+    }
     Some(verdict.evidence([conflict.problem()]).fix(host.then_start(ways_out)))
 }
 

@@ -9,8 +9,8 @@ use dolmen_backup::{Site, Wanted, known_repositories};
 use dolmen_cli::json::{self, Object};
 use dolmen_cli::plan;
 use dolmen_cli::shell::Suggestion;
-use dolmen_cli::{Args, Call, Command, Failure, escape, humanize, moment, print, table};
-use dolmen_datadir::{Counters, Survivor, survivor};
+use dolmen_cli::{Args, Call, Command, Failure, escape, humanize, moment, note, print, shell, table};
+use dolmen_datadir::{Counters, Layout, RootFiles, Survivor, survivor};
 use dolmen_env::RealDisk;
 use dolmen_types::hex_id;
 use dolmen_utl::commands::datadir::with_causes;
@@ -98,6 +98,9 @@ fn run(call: &Call) -> Result<(), Failure> {
             );
         }
         next = best.rescue(&RealDisk, known).map_err(|error| Failure::error(with_causes(&error)))?;
+        if let Some(files) = RootFiles::find(&Layout::new(&best.data_dir, None)) {
+            note(format!("Warning: {}", files.advice(&shell::quote)));
+        }
     }
     print(match format {
         Format::Json => object(best, &survivors, &archives, apply).int("nextRevision", next.revision).end() + "\n",
