@@ -54,7 +54,7 @@ fn what_a_restored_object_owned_is_named_from_every_source() {
         }
     }
     let result = apply(&server, SAFE).exits(3).names(&format!("owned by a restored object: {SECRET}"));
-    follow(&result.suggestion(&format!("undo {SECRET}")));
+    follow(result.suggestion(&format!("undo {SECRET}")));
     server.run(&format!("get {SECRET}")).ok().names("ownerReferences");
 }
 
@@ -65,6 +65,6 @@ fn a_plain_key_that_was_created_again_is_named_with_the_command_for_its_old_valu
     script(&server, "put list tuned;put log kept;put lock same;del --prefix l;put list defaults;put lock same");
     let result = apply(&server, "--prefix l").ok().names("and kept: list").omits("lock");
     assert_eq!(ctl(&server, "get list --print-value-only"), "defaults\n");
-    follow(&result.suggestion("undo --exact"));
+    follow(result.suggestion("undo --exact"));
     assert_eq!(ctl(&server, "get list --print-value-only"), "tuned\n");
 }

@@ -39,7 +39,10 @@ fn every_form_finds_the_prefix_of_an_api_server() {
     let id = delete_shop(&server, "/tenants/blue");
     ctl(&server, &format!("snapshot save {file}"));
     let listed = values(&server, "undo");
-    assert!(matches!(&listed[..], [it] if it["significant"] == true && it["id"].to_string() == id), "{listed:?}");
+    assert!(
+        matches!(&listed[..], [it] if it["significant"] == true && it["id"].as_i64() == id.parse().ok()),
+        "{listed:?}"
+    );
     // As plain keys, the namespace would come back with its mark, and so with another hash.
     let expected = plan(&server, "--namespace shop --etcd-prefix /tenants/blue")["plan_hash"].clone();
     for form in [
