@@ -143,8 +143,11 @@ fn trees(pages: &Pages, records: &Records, log: &Log) -> Result<(Vec<Tree>, bool
     let mut trees = Vec::new();
     // Both meta pages of a snapshot name one tree.
     let is_copy = |meta: &RawMeta| pages.metas.iter().any(|other| other.root == meta.root && other.txid > meta.txid);
+    let mut is_damaged = pages.metas.len() < 2;
     for meta in pages.metas.iter().filter(|meta| !is_copy(meta)) {
-        trees.extend(Tree::read(pages, records, meta.root, Some(meta.txid))?);
+        let tree = Tree::read(pages, records, meta.root, Some(meta.txid))?;
+        is_damaged |= !tree.as_ref().is_some_and(|tree| tree.is_whole);
+        trees.extend(tree);
     }
     // A restore's last commit lowers the index. Until the member starts, the other tree has that of the old cluster.
     let is_restored = |tree: &Tree| tree.txid == pages.newest_txid() && tree.position.index.get() == log.end();
@@ -153,6 +156,9 @@ fn trees(pages: &Pages, records: &Records, log: &Log) -> Result<(Vec<Tree>, bool
     }
     if trees.is_empty() {
         trees = loose_trees(pages, records)?;
+    }
+    if is_damaged {
+        trees.iter_mut().for_each(|tree| tree.doubt_beginning(pages, records));
     }
     trees.sort_by_key(|tree| std::cmp::Reverse((tree.position.index, tree.txid, tree.is_whole)));
     // A later transaction with an earlier index has an old root page, whose children have since been reused.

@@ -1,6 +1,6 @@
 //! Checks the small buckets, whose pages may have been replaced by older ones, or by those of another bucket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dolmen_auth::ROOT;
@@ -82,6 +82,7 @@ pub(super) fn contradicted(state: &StoredState, log: &Log) -> Result<Vec<Table>,
     }
     // The password of a user's last addition, which counts if the user was deleted just before.
     let mut added: BTreeMap<String, String> = BTreeMap::new();
+    let mut later_senders: BTreeSet<String> = BTreeSet::new();
     // Backwards, because only the last request about a subject counts.
     let applied = log.run_up_to(index).iter().rev();
     for logged in applied.filter(|logged| matches!(logged.kind, Kind::Leases | Kind::Users | Kind::Tables)) {
@@ -97,6 +98,19 @@ pub(super) fn contradicted(state: &StoredState, log: &Log) -> Result<Vec<Table>,
         let is_permitted = request.is_from_root() || is_from_admin || !may_be_refused;
         let is_certain = is_permitted && !(may_be_full && logged.kind == Kind::Leases);
         let mut found = effects(fields);
+        let sender = fields.header.as_ref().map_or("", |header| &header.username);
+        // A user whom another has given the role root, and who has then changed users, is taken to have got it. Otherwise a
+        // page from before the grant would explain all those changes as refused.
+        if let Some(grant) = fields.auth_user_grant_role.as_ref().filter(|it| it.role == ROOT && it.user != sender)
+            && later_senders.contains(&grant.user)
+            && !expected.contains_key(&Subject::User(grant.user.clone()))
+            && !expected.contains_key(&Subject::Role(ROOT.to_owned()))
+        {
+            expected.entry(Subject::Grant(grant.user.clone(), grant.role.clone())).or_insert(Some(Expected::Present));
+        }
+        if logged.kind == Kind::Users {
+            later_senders.insert(sender.to_owned());
+        }
         if let Some(change) = fields.auth_user_change_password.as_ref().filter(|it| added.contains_key(&it.name)) {
             // The user may not have existed yet.
             expected.entry(Subject::Password(change.name.clone())).or_default();

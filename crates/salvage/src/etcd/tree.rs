@@ -104,15 +104,21 @@ impl Tree {
         if let Some(value) = bucket("key") {
             tree.parts = walker.parts(root, value);
             // No parent says where the top page must begin, so it counts only if nothing speaks against it.
-            if has_lost(&tree.parts)
-                || root_of(value).is_some_and(|top| tree.is_below_a_branch(&walker, top))
-                || tree.follows_a_current_branch(&walker)
-            {
+            if has_lost(&tree.parts) || root_of(value).is_some_and(|top| tree.is_below_a_branch(&walker, top)) {
                 tree.parts.splice(..0, lost_beginning(&tree.parts, records, 0..records.next_id()));
             }
         }
         tree.is_whole = tree.lost_tables.is_empty() && !has_lost(&tree.parts);
         Ok(Some(tree))
+    }
+
+    /// Gives up the tree's beginning if a branch before it seems to be current. A compaction can leave such a branch too,
+    /// so this is only for a file that has other damage.
+    pub(super) fn doubt_beginning(&mut self, pages: &Pages, records: &Records) {
+        if !has_lost(&self.parts) && self.follows_a_current_branch(&Walker { pages, records }) {
+            self.parts.splice(..0, lost_beginning(&self.parts, records, 0..records.next_id()));
+            self.is_whole &= !has_lost(&self.parts);
+        }
     }
 
     /// Whether a branch shows that the page `top` is only a part of the real tree.

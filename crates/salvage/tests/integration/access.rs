@@ -59,6 +59,15 @@ fn a_user_whom_an_administrator_has_deleted_does_not_stay() {
 }
 
 #[test]
+fn a_page_from_before_a_user_became_an_administrator_does_not_hide_its_deletions() {
+    let mut stored = [users(), vec![Request::default()]].concat();
+    let grant = stored.iter().position(|request| *request == grant_root("admin")).unwrap();
+    stored[grant] = Request::default();
+    let report = Member::new(&stored, &[users(), vec![delete_guest("admin")]].concat()).salvage();
+    assert_eq!(report.losses, [Loss::Users]);
+}
+
+#[test]
 fn a_deletion_that_was_refused_locks_nobody_out() {
     for later in [Request::default(), sent_by("root", grant_root("plain"))] {
         let report = aged(&users(), &[delete_guest("plain"), later]).salvage();

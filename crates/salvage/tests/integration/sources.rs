@@ -127,7 +127,7 @@ fn a_top_page_that_has_a_sibling_is_only_a_part_of_the_tree() {
 }
 
 #[test]
-fn a_top_page_after_a_branch_that_no_compaction_has_touched_is_only_a_part_of_the_tree() {
+fn in_a_damaged_file_a_top_page_after_a_whole_branch_is_only_a_part_of_the_tree() {
     let member = aged(&old_keys(), &[compact(KEYS as i64 + 1)]);
     edit(&member.database(), |bytes| {
         // No page names both the branch and the top page.
@@ -138,6 +138,11 @@ fn a_top_page_after_a_branch_that_no_compaction_has_touched_is_only_a_part_of_th
         bytes[free * PAGE_SIZE + 10..][..2].copy_from_slice(&all_but_last.to_le_bytes());
         replace_by_child(bytes, top, 1);
     });
+    // So far, a deletion and a compaction can have left this file.
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Consistent && keys.len() < KEYS, "{report:?}");
+
+    edit(&member.database(), |bytes| bytes[PAGE_SIZE..2 * PAGE_SIZE].fill(0));
     let (report, keys) = salvage(&member);
     assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
 }
