@@ -67,7 +67,11 @@ pub fn salvage(dolmen: &Path, damaged: &Damaged<'_>, dir: &Path, tally: &mut Tal
         let is_other = report["revision"] != state.revision || !snapshot.is_equal_to(state);
         (wrong.iter().filter(|key| !marked.contains(**key)).count(), wrong.len(), is_exact && is_other)
     };
-    let truth = damaged.truths().iter().min_by_key(badness).ok_or("the ledger is empty")?;
+    // Without a replay, the revision is a stored one, and the keys that were deleted before it are rightly missing.
+    let is_passed =
+        |state: &State| report["replayedEntries"] == 0 && report["revision"].as_i64() > Some(state.revision);
+    let truth = damaged.truths().iter().min_by_key(|state| (is_passed(state), badness(state)));
+    let truth = truth.ok_or("the ledger is empty")?;
     let (unnamed, _, is_falsely_exact) = badness(&truth);
     let wrong = wrong_keys(&snapshot, truth);
     let has_whole_tree = damaged.has_whole_tree_and_log();
