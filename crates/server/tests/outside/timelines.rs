@@ -175,7 +175,7 @@ fn a_member_that_is_forced_before_its_store_has_members_does_not_count_itself_tw
     // Its name and peer URL give another id than it has.
     let mut rescued = Start { flags: &["--force-new-cluster"], ..Start::on(&cluster.data(0)) }.spawn();
     rescued.wait_until_ready();
-    rescued.run("ctl put k v").ok();
+    rescued.run("put k v").ok();
 }
 
 #[test]
