@@ -244,8 +244,8 @@ impl Shared {
         self.alone.load(Ordering::Acquire)
     }
 
-    /// Whether this member has a leader, or is electing a successor to one that died so recently that etcd would not
-    /// have noticed yet.
+    /// Whether this member has a leader, or has heard from one within an election timeout: a successor is being elected
+    /// for a leader that has died or is handing over.
     pub fn expects_leader(&self) -> bool {
         self.expects_leader.load(Ordering::Acquire)
     }

@@ -98,7 +98,7 @@ impl Leadership {
 
     /// See [`crate::Shared::expects_leader`].
     pub(super) fn expects_leader(&self, cx: &Context) -> bool {
-        self.leader.is_some() || self.hint.is_some() && self.was_heard(cx.now, cx.config.election_nanos())
+        self.leader.is_some() || self.was_heard(cx.now, cx.config.election_nanos())
     }
 
     pub(super) fn since(&self) -> Mono {

@@ -225,6 +225,21 @@ fn a_leader_is_expected_throughout_a_quick_election_but_not_without_a_quorum() {
     assert!(!all_expect(&group));
 }
 
+/// The clients of a stopping leader may reach a follower before the first message of its successor does.
+#[test]
+fn followers_expect_a_leader_during_a_transfer() {
+    let mut group = Group::new();
+    let old = group.elect(&[1, 2, 3]);
+    let followers = [1 + old % 3, 1 + (old + 1) % 3];
+    group.lose = Box::new(|message| message.r#type == MessageType::MsgVoteResp as i32);
+    group.submit(old, Request::MoveLeader { target: id_of(followers[0]) });
+    group.settle();
+    for id in followers {
+        assert_eq!(group.handle(id).status().leader, None);
+        assert!(group.handle(id).follows_soon());
+    }
+}
+
 #[test]
 fn a_leader_that_others_hear_is_not_deposed_by_a_hint() {
     let mut group = Group::new();
