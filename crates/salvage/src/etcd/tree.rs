@@ -112,10 +112,11 @@ impl Tree {
         Ok(Some(tree))
     }
 
-    /// Gives up the tree's beginning if a branch before it seems to be current. A compaction can leave such a branch too,
-    /// so this is only for a file that has other damage.
+    /// Gives up the tree's beginning if no meta page names the tree, or a branch before it seems to be current. A compaction
+    /// can leave such a branch too, so this is only for a file that has other damage.
     pub(super) fn doubt_beginning(&mut self, pages: &Pages, records: &Records) {
-        if !has_lost(&self.parts) && self.follows_a_current_branch(&Walker { pages, records }) {
+        if !has_lost(&self.parts) && (self.txid.is_none() || self.follows_a_current_branch(&Walker { pages, records }))
+        {
             self.parts.splice(..0, lost_beginning(&self.parts, records, 0..records.next_id()));
             self.is_whole &= !has_lost(&self.parts);
         }

@@ -147,6 +147,18 @@ fn in_a_damaged_file_a_top_page_after_a_whole_branch_is_only_a_part_of_the_tree(
     assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
 }
 
+#[test]
+fn a_tree_without_a_meta_page_does_not_drop_the_keys_before_its_top_page() {
+    let member = aged(&old_keys(), &[compact(KEYS as i64 + 1)]);
+    edit(&member.database(), |bytes| {
+        let top = top_page(bytes);
+        replace_by_child(bytes, top, 1);
+        bytes[..2 * PAGE_SIZE].fill(0);
+    });
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{report:?}");
+}
+
 /// Commits the records and positions of another database. The earlier pages stay in the file.
 fn commit_state(database: &mut Vec<u8>, records: &BTreeMap<Bytes, Bytes>, other: &[u8]) {
     commit(database, |edit| {
