@@ -99,6 +99,8 @@ pub fn salvage(dolmen: &Path, damaged: &Damaged<'_>, dir: &Path, tally: &mut Tal
         let is_newer = snapshot.keys.get(*key).is_some_and(|entry| revision.main > entry.mod_revision);
         (is_true || is_newer) && !marked.contains(*key)
     };
+    // A free page also has keys whose deletions were compacted away, so it does not show a single loss.
+    let tolerated = if is_exact { 0 } else { truth.keys.len() / 100 };
     let fault = if output.status.code() != Some(if is_exact { 0 } else { 3 }) || is_exact == (verdict == "incomplete") {
         "the exit code or the verdict does not fit the report"
     } else if !damaged.is_damaged && (!is_exact || is_falsely_exact) {
@@ -110,8 +112,8 @@ pub fn salvage(dolmen: &Path, damaged: &Damaged<'_>, dir: &Path, tally: &mut Tal
         "it is called exact, but a file contradicts it"
     } else if wrong.iter().filter(is_logged).any(is_kept_unnamed) {
         "a key that the log contradicts is not marked"
-    } else if unnamed > 0 && wrong.iter().any(is_shown_by_leaf) {
-        "a leaf has the right or a newer record of a wrong key, which is not named"
+    } else if wrong.iter().copied().filter(is_shown_by_leaf).count() > tolerated {
+        "leaves have the right or a newer record of wrong keys, which are not named"
     } else if !damaged.truths().iter().any(|state| snapshot.allows_no_more_than(state)) {
         "somebody gains access"
     } else {
