@@ -105,15 +105,14 @@ mod tests {
 
     /// Reads a range as from etcd, checks that each key comes once, and returns the count and size of each response.
     fn read_range(
-        (start, end): (Bytes, Bytes),
+        mut pager: Pager,
         keys: impl Iterator<Item = Vec<u8>>,
         value: impl Fn(usize) -> Bytes,
     ) -> Vec<(usize, usize)> {
         let keys: Vec<Bytes> = keys.map(Bytes::from).collect::<BTreeSet<_>>().into_iter().collect();
         let position = |bound: &Bytes| keys.partition_point(|key| key < bound);
         let end_position = |end: &Bytes| if *end == ZERO { keys.len() } else { position(end) };
-        let (mut next, mut costs) = (position(&start), Vec::new());
-        let mut pager = Pager::new((start, end.clone()));
+        let (mut next, mut costs) = (position(pager.start().unwrap()), Vec::new());
         while let Some(start) = pager.start() {
             assert_eq!(position(start), next);
             let range = next..end_position(&pager.page_end());
@@ -124,28 +123,32 @@ mod tests {
             costs.push((count, page.encoded_len()));
             pager.advance(&page);
         }
-        assert_eq!(next, end_position(&end));
+        assert_eq!(next, end_position(&pager.end));
         costs
     }
 
     fn read(keys: impl Iterator<Item = Vec<u8>>, value: impl Fn(usize) -> Bytes) -> Vec<(usize, usize)> {
-        read_range((ZERO, ZERO), keys, value)
+        read_range(Pager::new((ZERO, ZERO)), keys, value)
     }
 
     #[test]
     fn large_values_after_small_ones_make_one_large_page_at_most() {
         let large = Bytes::from(vec![0; 1536 << 10]);
-        let keys = (0..5000u32).map(|n| n.to_be_bytes().to_vec());
-        let costs = read(keys, |at| if at > 3000 { large.clone() } else { Bytes::new() });
-        assert!(costs.iter().all(|(_, bytes)| *bytes < 97 << 20));
-        assert!(costs.iter().filter(|(_, bytes)| *bytes > PAGE_BYTES).count() <= 2);
+        let all = || Pager::new((ZERO, ZERO));
+        // The second has the limits of a shadow.
+        for (pager, max_bytes) in [(all(), 97 << 20), (all().with_limits(1, 20), 31 << 20)] {
+            let keys = (0..5000u32).map(|n| n.to_be_bytes().to_vec());
+            let costs = read_range(pager, keys, |at| if at > 3000 { large.clone() } else { Bytes::new() });
+            assert!(costs.iter().all(|(_, bytes)| *bytes < max_bytes));
+            assert!(costs.iter().filter(|(_, bytes)| *bytes > PAGE_BYTES).count() <= 2);
+        }
     }
 
     #[test]
     fn no_request_leaves_the_range() {
         for (start, end) in [("/1", "/2"), ("/123", "/4567"), ("/", "/10"), ("/5", "\0"), ("/7", "/7\0"), ("a", "b")] {
             let keys = (0..30_000).map(|n| format!("/{n}").into());
-            assert!(!read_range((start.into(), end.into()), keys, |_| Bytes::new()).is_empty());
+            assert!(!read_range(Pager::new((start.into(), end.into())), keys, |_| Bytes::new()).is_empty());
         }
     }
 
