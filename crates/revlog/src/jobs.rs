@@ -159,7 +159,8 @@ impl Tail {
     /// Appends frames in pieces, with syncs in between.
     fn write(&mut self, store: &Store, frames: &[Bytes], clock: Clock<'_>) -> Result<(), Error> {
         let total: usize = frames.iter().map(Bytes::len).sum();
-        self.reserve(store, self.written + total as u64)?;
+        let end = self.written + total as u64;
+        self.reserve(store, end, store.allocation_step(end))?;
         let mut buffer = Vec::with_capacity(total.min(SYNC_CHUNK_BYTES));
         // Use the latency of the fastest sync: a later one may be slow only because it covers more bytes.
         let (mut sync_at, mut quickest) = (0, u64::MAX);
@@ -196,8 +197,7 @@ impl Tail {
     }
 
     /// Reserves space ahead of the writes: an allocation can be repeated on a full disk, and a write cannot.
-    fn reserve(&mut self, store: &Store, end: u64) -> Result<(), Error> {
-        let ahead = store.allocation_step(end);
+    fn reserve(&mut self, store: &Store, end: u64, ahead: u64) -> Result<(), Error> {
         let extended = store.disk.extend(&*self.file, &self.path, self.reserved..end, ahead, Need::Required);
         self.reserved = extended.map_err(Error::io(&self.path, "reserve space"))?;
         Ok(())
@@ -318,6 +318,8 @@ pub(crate) fn begin_file(store: &Store, id: u64, frames: Bytes, clock: Clock<'_>
     let mut tail = Tail { path, file, written: 0, reserved: 0 };
     let header = Bytes::copy_from_slice(&file_header(id, Content::Frames));
     debug_assert_eq!(header.len(), FILE_HEADER);
+    // Nothing is reserved for later frames: on a full disk, the MANIFEST that names this file needs that space.
+    tail.reserve(store, (header.len() + frames.len()) as u64, 0)?;
     tail.write(store, &[header, frames], clock)?;
     tail.sync()?;
     Ok(tail)

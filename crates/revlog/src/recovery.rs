@@ -468,10 +468,8 @@ fn read_frames(
 fn restart_active_file(store: &Store, stamp: &Stamp, tables: &Tables) -> Result<(u64, Tail), Error> {
     let id = store.new_id();
     let tail = begin_file(store, id, checkpoint(&Stamp { begun: 0, ..*stamp }, tables), NO_CLOCK)?;
-    // On a full disk, the MANIFEST needs the space that was reserved for later frames.
-    tail.file.set_len(tail.written).map_err(Error::io(&tail.path, "truncate"))?;
     store.sync_dir()?;
-    Ok((id, Tail { reserved: tail.written, ..tail }))
+    Ok((id, tail))
 }
 
 /// Free space that must remain on the disk after copying the active file.
