@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use dolmen_revlog::{RecordMeta, Sizes};
+use dolmen_revlog::{RecordMeta, Sizes, Version};
 use dolmen_types::{KeyRange, Revision};
 
 use crate::kv::KeyValueRef;
@@ -19,7 +19,7 @@ use crate::range::RangeError;
 use crate::reader::{ReadTxn, Reader};
 use crate::routine::{folder_gaps, is_routine, may_be_routine};
 use crate::store::Steps;
-use crate::thinning::{FIRST_KEPT, Gap, Version, gap};
+use crate::thinning::{FIRST_KEPT, Gap, gap};
 
 /// Number of record headers that one call of `turn` reads, which takes about a millisecond.
 const TURN: usize = 8192;
@@ -265,7 +265,7 @@ impl PastState {
                     self.work += VALUE_COST;
                     !is_routine(&self.read.payload(key_state.version.rev)?)
                 } else {
-                    next.tombstone || key_state.version.precedes(&next)
+                    next.tombstone || key_state.version.precedes(Version::of(&next))
                 };
             } else if !key_state.is_certain {
                 // If this record created the key, the key did not exist before.

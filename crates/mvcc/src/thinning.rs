@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dolmen_revlog::{RecordMeta, Thinned};
+use dolmen_revlog::{RecordMeta, Thinned, Version};
 use dolmen_types::Revision;
 
 use crate::kv::KeyValueRef;
@@ -51,32 +51,13 @@ pub struct Gap {
     pub before: i64,
 }
 
-/// What identifies a version of a key.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Version {
-    pub rev: Revision,
-    create: i64,
-    number: i64,
-}
-
-impl Version {
-    pub fn of(record: &RecordMeta) -> Self {
-        Self { rev: record.rev, create: record.create, number: record.version }
-    }
-
-    /// Whether a record is the very next version.
-    pub fn precedes(self, next: &RecordMeta) -> bool {
-        (self.create, self.number + 1) == (next.create, next.version)
-    }
-}
-
 /// The gap between a record and `last`, the previous record of its key, in a history that is thinned up to `thinned_to`.
 pub(crate) fn gap(last: Option<Version>, next: &RecordMeta, thinned_to: i64) -> Option<Gap> {
     if next.tombstone || next.version <= FIRST_KEPT || next.rev.main > thinned_to {
         return None;
     }
     let last = last.filter(|last| last.create == next.create && last.number > 0);
-    if last.is_some_and(|last| last.precedes(next)) {
+    if last.is_some_and(|last| last.precedes(Version::of(next))) {
         return None;
     }
     Some(Gap { key: next.key.clone(), after: last.map_or(next.create, |last| last.rev.main), before: next.rev.main })

@@ -106,7 +106,7 @@ pub use log::{LastCompaction, Log, Recovered};
 pub use lookup::KeyRecords;
 pub use options::{Hint, Options};
 pub use reader::{Entry, Metas, Reader, RecordMetas, Scan, Sizes, Take, View};
-pub use record::{Batch, NewRecord, RecordMeta};
+pub use record::{Batch, NewRecord, RecordMeta, Version};
 pub use recovery::{Applied, applied, is_absent, is_store_file};
 pub use remains::{FoundPayload, FoundRecord, LastBatch, Remains, ScanVisitor, scan};
 pub use repair::{Damaged, Verified};

@@ -34,6 +34,25 @@ pub struct RecordMeta {
     pub len: u32,
 }
 
+/// What identifies a version of a key.
+#[derive(Clone, Copy, Debug)]
+pub struct Version {
+    pub rev: Revision,
+    pub create: i64,
+    pub number: i64,
+}
+
+impl Version {
+    pub fn of(record: &RecordMeta) -> Self {
+        Self { rev: record.rev, create: record.create, number: record.version }
+    }
+
+    /// Whether `next` is the very next version.
+    pub fn precedes(self, next: Self) -> bool {
+        (self.create, self.number.checked_add(1)) == (next.create, Some(next.number))
+    }
+}
+
 /// The result of applying a group of raft entries, which is stored atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {

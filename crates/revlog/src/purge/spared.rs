@@ -11,7 +11,7 @@ use dolmen_types::{KeyRange, Revision};
 
 use crate::lookup::KeyRecords;
 use crate::reader::View;
-use crate::record::RecordMeta;
+use crate::record::{RecordMeta, Version};
 
 /// Number of records that one step reads, which takes a few milliseconds.
 const STEP_RECORDS: usize = 1 << 14;
@@ -31,18 +31,11 @@ pub(crate) struct SparedScan {
     is_damaged: bool,
 }
 
-/// The first change of a key after the purge, and its last record before.
+/// The first change of a key after the purge, and the value that it had before.
 struct Change {
     next: Version,
+    is_deletion: bool,
     last: Option<Version>,
-}
-
-#[derive(Clone, Copy)]
-struct Version {
-    rev: Revision,
-    tombstone: bool,
-    create: i64,
-    number: i64,
 }
 
 impl SparedScan {
@@ -71,10 +64,10 @@ impl SparedScan {
         let next = Version::of(&record);
         match self.changed.entry(record.key) {
             Entry::Vacant(unchanged) => {
-                unchanged.insert(Change { next, last: None });
+                unchanged.insert(Change { next, is_deletion: record.tombstone, last: None });
             }
             // Keys that were created and deleted since the purge may be many, and have nothing to spare.
-            Entry::Occupied(changed) if next.tombstone && changed.get().next.create > self.to => {
+            Entry::Occupied(changed) if record.tombstone && changed.get().next.create > self.to => {
                 changed.remove();
             }
             Entry::Occupied(_) => {}
@@ -83,7 +76,7 @@ impl SparedScan {
 
     fn visit_earlier(&mut self, record: &RecordMeta) {
         if let Some(change) = self.changed.get_mut(&record.key) {
-            change.last = Some(Version::of(record));
+            change.last = (!record.tombstone).then(|| Version::of(record));
         }
     }
 
@@ -91,15 +84,8 @@ impl SparedScan {
     /// out, or purged by the source of a backfill. A deletion has no version to show that, but thinning keeps the value
     /// before it.
     fn spared(&self, change: &Change) -> Option<Revision> {
-        let (last, next) = (change.last.filter(|last| !last.tombstone)?, change.next);
-        let is_next_version = (next.create, next.number.checked_sub(1)) == (last.create, Some(last.number));
-        let is_replaced = if next.tombstone { !self.is_damaged } else { is_next_version };
+        let (last, next) = (change.last?, change.next);
+        let is_replaced = if change.is_deletion { !self.is_damaged } else { last.precedes(next) };
         (is_replaced && next.rev.main > self.floor).then_some(last.rev)
-    }
-}
-
-impl Version {
-    fn of(record: &RecordMeta) -> Self {
-        Self { rev: record.rev, tombstone: record.tombstone, create: record.create, number: record.version }
     }
 }
