@@ -103,18 +103,24 @@ impl Log {
         newest.is_some_and(|newest| self.published.state().growing_at(newest.rev).is_some())
     }
 
+    /// Whether it is too early to write the waiting records. A purge that is under way could take a new record for
+    /// superseded, because it has not seen the next one of that key.
+    fn is_fill_early(&self) -> bool {
+        self.is_within_growing() || self.has_records_to_purge()
+    }
+
     /// Whether there are records to write, or a lowered history floor to write to the MANIFEST.
     pub(crate) fn wants_backfill(&self) -> bool {
         let waits = self.backfill.as_ref().is_some_and(|backfill| !backfill.waiting.is_empty());
         let lowers_floor = self.reclaim.lowers_floor.is_some_and(|frame| self.durability.has(frame));
-        lowers_floor || waits && !self.is_within_growing()
+        lowers_floor || waits && !self.is_fill_early()
     }
 
     pub(crate) fn begin_fill(&mut self) -> Option<Task> {
         if !self.wants_backfill() || !self.marks_are_durable() {
             return None;
         }
-        let (state, is_early) = (self.published.state(), self.is_within_growing());
+        let (state, is_early) = (self.published.state(), self.is_fill_early());
         let waiting = self.backfill.as_mut().map(|backfill| &mut backfill.waiting);
         let waiting = waiting.filter(|waiting| !waiting.is_empty() && !is_early);
         let Some(waiting) = waiting else {
