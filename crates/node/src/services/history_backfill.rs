@@ -34,7 +34,7 @@ const MAX_BATCH_RECORDS: usize = 1 << 16;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Pause between attempts to find one.
 const SOURCE_PAUSE: Duration = Duration::from_secs(1);
-/// Time limit for the store to write a batch, or to repeat the purges after the last one. Neither happens on a full disk.
+/// Time limit for the store to write a batch, which does not happen on a full disk.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time limit for the store to take the end of a transfer that it does not know as running.
 const EXTEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -221,13 +221,15 @@ impl Transfer {
                 self.copy(node, now)
             }
             Stage::Extend { since } => {
-                let timeout = if node.backfill_progress().is_some() { WRITE_TIMEOUT } else { EXTEND_TIMEOUT };
+                // Repeating the purges takes a pass over the store for each.
+                let is_repeating = node.backfill_progress().is_some();
                 match self.error.take() {
                     Some(error) => Ok(Action::Done(Err(error))),
                     None if node.reader().history_floor() < self.progress.to => {
                         Ok(Action::Done(Ok(self.progress.floor)))
                     }
-                    None if elapsed(*since, now) < timeout => Ok(Action::Sleep(POLL)),
+                    None if is_repeating && node.history_share() == 0 => Err(TransferError::NoSpace),
+                    None if is_repeating || elapsed(*since, now) < EXTEND_TIMEOUT => Ok(Action::Sleep(POLL)),
                     None => Err(TransferError::NotExtended),
                 }
             }
@@ -247,6 +249,8 @@ impl Transfer {
 
     fn choose_source(&mut self, node: &Handle, now: Mono, survey: &Survey) -> Result<Action, TransferError> {
         let (to, is_first) = (self.progress.to, matches!(self.stage, Stage::Begin));
+        // An earlier release does not say whether it is behind, so the source's own list may lack the last purges.
+        survey.summaries.iter().for_each(|(_, summary)| page::add_purges(&mut self.purges, summary));
         let (source, summary) = match self.sources.choose(survey, to) {
             Some(chosen) => chosen,
             None if is_first => return Err(TransferError::NothingToCopy),
@@ -309,7 +313,13 @@ impl Transfer {
         let (source, is_summary) = (self.source.expect("a page was requested"), self.has_all_records());
         let added = page.map_err(SourceError::Fetch).and_then(|page| {
             page::check(&page, self.progress.to)?;
-            if is_summary { self.add_summary(page) } else { self.add_records(page) }
+            page::check_purges(&page, self.progress.to, self.applied_index)?;
+            if is_summary {
+                self.note_extent(&page);
+                self.times = page.times;
+                return Ok(());
+            }
+            self.add_records(page)
         });
         if let Err(error) = added {
             self.source = None;
@@ -332,24 +342,13 @@ impl Transfer {
         Ok(())
     }
 
-    fn add_summary(&mut self, summary: PastPage) -> Result<(), SourceError> {
-        // Earlier releases do not send their index.
-        if (1..self.applied_index).contains(&summary.applied_index) {
-            return Err(SourceError::Behind);
-        }
-        self.note_extent(&summary);
-        self.times = summary.times;
-        Ok(())
-    }
-
     /// Limits what the copy will claim to what the sender of a page has.
     fn note_extent(&mut self, page: &PastPage) {
         let progress = &mut self.progress;
         progress.floor = progress.floor.max(page::oldest(page));
         progress.thinned_to = progress.thinned_to.max(if page.thinned_from > 0 { page.floor } else { 0 });
         progress.routine_to = progress.routine_to.max(if page.routine_from > 0 { page.thinned_from } else { 0 });
-        // A source lists every purge that affects its history, and the copy reaches no further.
-        self.purges.clone_from(&page.purges);
+        page::add_purges(&mut self.purges, page);
     }
 
     fn write(&mut self, now: Mono) -> Action {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dolmen_mvcc::RangeError;
-use dolmen_proto::dolmen::v1::{PastPage, PastRecord};
+use dolmen_proto::dolmen::v1::{PastPage, PastRecord, Purge};
 use dolmen_revlog::NewRecord;
 use dolmen_types::Revision;
 
@@ -16,6 +16,8 @@ pub enum SourceError {
     Fetch(String),
     #[error("the source member has yet to apply a part of its log")]
     Behind,
+    #[error("the source member has yet to finish a purge")]
+    Purging,
     #[error("the source member has since dropped the missing history")]
     Dropped,
     #[error("the source member sent an invalid record at revision {0}")]
@@ -28,7 +30,9 @@ pub enum SourceError {
 /// # Errors
 /// The store is damaged.
 pub fn page(node: &Handle, from: Revision, to: i64, bytes: usize) -> Result<PastPage, RangeError> {
+    // Both are read first, so that the records are no older than they claim.
     let applied_index = node.status().applied.get();
+    let purges = node.purges().list();
     let found = node.reader().superseded(from, to, bytes)?;
     let next = found.next.unwrap_or_default();
     let record = |(rev, tombstone, payload): (Revision, bool, _)| PastRecord {
@@ -50,7 +54,7 @@ pub fn page(node: &Handle, from: Revision, to: i64, bytes: usize) -> Result<Past
         next_main: next.main,
         next_sub: next.sub,
         times,
-        purges: node.purges().list(),
+        purges,
         applied_index,
         zstd: Bytes::new(),
     })
@@ -73,6 +77,29 @@ pub(super) fn check(page: &PastPage, to: i64) -> Result<(), SourceError> {
     }
 }
 
+/// Checks that the sender of a page has executed the purges before revision `to`, which it knows once it has applied entry
+/// `index`. Repeating a purge is exact only if no other source has removed more of the same keys.
+pub(super) fn check_purges(page: &PastPage, to: i64, index: u64) -> Result<(), SourceError> {
+    // Earlier releases do not send their index.
+    if (1..index).contains(&page.applied_index) {
+        Err(SourceError::Behind)
+    } else if page.purges.iter().any(|purge| !purge.done && purge.revision < to) {
+        Err(SourceError::Purging)
+    } else {
+        Ok(())
+    }
+}
+
+/// Adds the purges of a page that are not known yet.
+pub(super) fn add_purges(known: &mut Vec<Purge>, page: &PastPage) {
+    for purge in &page.purges {
+        let purge = Purge { done: false, ..purge.clone() };
+        if !known.contains(&purge) {
+            known.push(purge);
+        }
+    }
+}
+
 /// Converts records after checking that they are in order, from `from` on and before `next`.
 pub(super) fn take(records: Vec<PastRecord>, from: Revision, next: Revision) -> Result<Vec<NewRecord>, SourceError> {
     if next <= from {
@@ -92,6 +119,28 @@ pub(super) fn take(records: Vec<PastRecord>, from: Revision, next: Revision) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn with_purges(purges: &[(i64, bool)]) -> PastPage {
+        let purge = |&(revision, done)| Purge { key: "key".into(), revision, done, ..Purge::default() };
+        PastPage { purges: purges.iter().map(purge).collect(), ..PastPage::default() }
+    }
+
+    #[test]
+    fn a_source_must_have_executed_the_purges_of_the_copied_revisions() {
+        assert_eq!(check_purges(&with_purges(&[(9, true), (10, false)]), 10, 5), Ok(()));
+        assert_eq!(check_purges(&with_purges(&[(9, false)]), 10, 5), Err(SourceError::Purging));
+        let at = |applied_index| check_purges(&PastPage { applied_index, ..PastPage::default() }, 10, 5);
+        assert_eq!([0, 4, 5].map(at), [Ok(()), Err(SourceError::Behind), Ok(())]);
+    }
+
+    #[test]
+    fn a_purge_is_kept_although_the_next_source_does_not_know_it() {
+        let mut known = Vec::new();
+        for purges in [&[(3, false), (7, true)][..], &[(3, true)], &[]] {
+            add_purges(&mut known, &with_purges(purges));
+        }
+        assert_eq!(known, with_purges(&[(3, false), (7, false)]).purges);
+    }
 
     #[test]
     fn only_records_in_their_order_are_taken() {
