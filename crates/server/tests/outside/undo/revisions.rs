@@ -230,6 +230,49 @@ async fn an_old_run_of_removals_is_followed_back_while_a_folder_beside_it_grows(
     assert_eq!(plan(&client, restore).await.steps.len(), 30);
 }
 
+/// Deletes 300 keys one by one, then writes so much that the watch reaches only the last of them.
+async fn delete_across_the_end_of_the_watch(client: &Client, folder: &str) {
+    let keys = Vec::from_iter((0..300).map(|at| format!("{folder}{at}")));
+    for key in &keys {
+        put(client, key, json!({"metadata": {"uid": key}}).to_string()).await;
+    }
+    tick(client, 10).await;
+    for key in &keys {
+        delete(client, key).await;
+    }
+    tick(client, 5).await;
+    write_mebibytes(client, 66).await;
+}
+
+#[tokio::test]
+async fn a_run_of_removals_that_the_watch_cuts_off_is_restored_without_its_id() {
+    let shop = Target::Namespaces(vec!["shop".into()]);
+    for (folder, target) in [("/app/", Target::Prefix("/app/".into())), ("/registry/configmaps/shop/", shop)] {
+        let server = Server::start();
+        let client = client_of(&server).await;
+        install(&server, "/registry");
+        delete_across_the_end_of_the_watch(&client, folder).await;
+        assert_eq!(plan(&client, Restore::new(target, Source::Deletion)).await.steps.len(), 300, "{folder}");
+    }
+}
+
+#[tokio::test]
+async fn the_last_deletion_of_a_prefix_is_found_beyond_the_watch_however_briefly_its_keys_lived() {
+    let server = Server::start();
+    let client = client_of(&server).await;
+    for folder in ["/app/old/", "/app/new/"] {
+        for at in 0..30 {
+            put(&client, &format!("{folder}{at}"), "1").await;
+        }
+        tick(&client, 30).await;
+        client.delete(folder).prefix().await.expect("a deletion");
+        tick(&client, 30).await;
+    }
+    write_mebibytes(&client, 66).await;
+    let steps = plan(&client, Restore::new(Target::Prefix("/app/".into()), Source::Deletion)).await.steps;
+    assert!(steps.len() == 30 && steps.iter().all(|(key, ..)| key.starts_with(b"/app/new/")), "{steps:?}");
+}
+
 #[tokio::test]
 async fn a_named_key_gets_its_last_value_however_briefly_it_had_it() {
     let server = Server::start();

@@ -37,11 +37,7 @@ const REQUEST_KEYS: usize = 100_000;
 /// Extends a search so that it has all keys of the request's deletions.
 pub(super) async fn extend(search: &mut Search, etcd: Etcd<'_>, restore: &Restore) -> Result<(), UndoError> {
     let (scope, watched_after) = (restore.scope(), search.watched_after);
-    let mut ids = restore.deletions.clone();
-    if ids.is_empty() && watched_after > etcd.oldest && !search.is_cut_off {
-        ids.extend(meant(search, restore).await?.iter().map(|it| it.id).filter(|id| *id <= watched_after));
-    }
-    if ids.is_empty() {
+    if watched_after <= etcd.oldest {
         return Ok(());
     }
     let mut older = Older {
@@ -54,6 +50,16 @@ pub(super) async fn extend(search: &mut Search, etcd: Etcd<'_>, restore: &Restor
         checked: BTreeMap::new(),
         bytes: 0,
     };
+    let mut ids = restore.deletions.clone();
+    if ids.is_empty() {
+        if search.is_cut_off {
+            older.add_unwatched(search).await?;
+        }
+        if search.is_cut_off {
+            return Ok(());
+        }
+        ids.extend(meant(search, restore).await?.iter().map(|it| it.id));
+    }
     for id in ids.iter().filter(|id| (etcd.oldest + 1..=watched_after).contains(id)) {
         older.add(search, id - 1).await?;
     }
@@ -147,6 +153,24 @@ impl Older<'_> {
         let ranges = self.ranges(start).await?;
         self.compared.extend(ranges.iter().cloned());
         self.compare(search, ranges, start).await
+    }
+
+    /// Adds all removals from a prefix in the revisions that the watch has left out because of their size. Does nothing if
+    /// the search would be cut off there too.
+    async fn add_unwatched(&mut self, search: &mut Search) -> Result<(), UndoError> {
+        let (etcd, prefix) = (self.etcd, &self.scope.ranges);
+        let start = (etcd.newest - MAX_WATCHED).max(etcd.oldest);
+        if start >= self.watched_after || etcd.shrinks_before(&prefix[0], start, MAX_WATCHED).await? {
+            return Ok(());
+        }
+        let ranges = history::within(prefix, self.ranges(start).await?);
+        self.compare(search, ranges.clone(), start).await?;
+        // Keys that were created and deleted in between are in neither state.
+        for range in &ranges {
+            self.add_unknown(search, range, &[(start, self.watched_after)].into()).await?;
+        }
+        search.is_cut_off = false;
+        self.add_times(search).await
     }
 
     /// Adds the objects that were deleted before those deletions. A plan names them if a restored object needs them.

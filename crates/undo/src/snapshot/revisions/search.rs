@@ -80,7 +80,7 @@ pub(super) async fn run(etcd: Etcd<'_>, scope: &Scope, goal: Goal) -> Result<Sea
         watched_after: searched_after,
         is_scope_only,
         may_miss_choices,
-        is_cut_off: is_prefix && etcd.shrinks_before(&scope.ranges[0], searched_after, 10_000).await?,
+        is_cut_off: is_prefix && etcd.shrinks_before(&scope.ranges[0], searched_after, MAX_WATCHED).await?,
         log,
     })
 }
