@@ -23,6 +23,7 @@ use crate::find::losses::{Cause, Losses};
 use crate::layout::{Layout, Name, may_own};
 use crate::object::{Object, Owner};
 use crate::request::detect::prefix_of;
+use crate::review::collector;
 use crate::rows::{self, Reason, Row};
 use crate::scope::Scope;
 use crate::warning::{Unreadable, Warning};
@@ -121,6 +122,8 @@ pub struct Plan {
     pub layout: Layout,
     /// In the order of execution.
     pub steps: Vec<Planned>,
+    /// The steps that the run had applied before it was interrupted.
+    pub(super) earlier_steps: Vec<Planned>,
     /// Keys that begin a transaction, and the time to wait before it.
     pub pauses: BTreeMap<Bytes, Duration>,
     /// The Kubernetes objects that the steps write, except Jobs with a controller, which may finish and be deleted at
@@ -207,6 +210,25 @@ impl Plan {
         let deleted = self.steps.iter().filter(|(.., step)| *step == Step::Delete).count();
         let restored = self.steps.iter().filter(|(_, revision, _)| *revision == 0).count();
         (restored, self.steps.len() - restored - deleted, deleted)
+    }
+
+    /// The steps of the whole run, which are checked at its end.
+    pub(super) fn steps_of_run(&self) -> impl Iterator<Item = &Planned> {
+        self.earlier_steps.iter().chain(&self.steps)
+    }
+
+    /// Has the end of the run check the keys that it wrote before an interruption, if their steps are not known.
+    pub(super) fn check_too<'a>(&mut self, written: impl Iterator<Item = &'a Bytes>) {
+        for key in written {
+            let Some(name) = self.layout.name(key) else { continue };
+            // A Job may have a controller; see `objects`.
+            if name.resource != "jobs" {
+                self.objects.insert(key.clone());
+            }
+            if collector::is_account(key, &name) {
+                self.warn_unusable(Warning::CollectorOutdated, key);
+            }
+        }
     }
 
     /// All steps, grouped by action and key prefix for display.

@@ -8,6 +8,7 @@
 //! objects and their current owners. For encrypted objects, the worst case is assumed.
 
 mod cluster;
+pub(super) mod collector;
 mod dependents;
 mod disks;
 mod formats;
@@ -135,6 +136,7 @@ pub(super) fn review(scope: &Scope, cluster: &Cluster, candidates: &mut Candidat
     }
     let outcome = Outcome::new(layout, cluster, candidates);
     plan.needs = Needs::new(&outcome, candidates);
+    collector::check(scope, candidates, plan);
     if cluster.forbidden {
         return objects(layout, candidates).for_each(|(key, ..)| plan.warn(Warning::Unchecked, key));
     }

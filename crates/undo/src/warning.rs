@@ -70,6 +70,9 @@ pub enum Warning {
     /// An owner no longer exists. If its own owner is missing too, the topmost missing owner is named. `key`: the
     /// owner's key, if the history shows it. `replaced`: another object has that key now.
     OwnerGone { kind: String, name: String, key: Option<Bytes>, replaced: bool },
+    /// The garbage collector lost its permissions with this ServiceAccount. It retries what it could not delete, and
+    /// still takes the owners for deleted.
+    CollectorOutdated,
     /// The objects need an object outside the scope that is deleted, or is being deleted.
     Missing(Bytes),
     /// Pods whose Node does not exist.
@@ -140,7 +143,7 @@ impl Warning {
             Self::Missing(_) => "missing",
             Self::Thinned => "thinned",
             Self::StillDeleting => "still_deleting",
-            Self::MaybeDeleting => "maybe_deleting",
+            Self::MaybeDeleting | Self::CollectorOutdated => "maybe_deleting",
             Self::FinalizerLost => "finalizer_lost",
             Self::DeletedMeanwhile => "deleted_meanwhile",
             Self::StaysMarked => "stays_marked",

@@ -3,6 +3,7 @@
 //! Each undo scenario installs an application, deletes it with `kubectl`, and runs `undo` without `--at`. Two minutes later,
 //! every object must be as it was, unless the plan named it as an exception. [`mistakes`] does the like in a busy cluster,
 //! [`audit`] with several users at once, and [`snapshot`] on etcd. [`manifests`] and [`kinds`] restore through `kubectl`.
+//! [`wiped`] restores all keys of an API server.
 
 mod audit;
 mod kinds;
@@ -10,6 +11,7 @@ mod manifests;
 mod mistakes;
 mod runaway;
 mod snapshot;
+mod wiped;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -83,6 +85,8 @@ pub fn tests() -> Vec<Test> {
         test(manifests::ON_DOLMEN, manifests::on_dolmen),
         test(manifests::ON_ETCD, manifests::on_etcd),
         test(snapshot::NAME, snapshot::run),
+        test("wiped-stopped-before", |server, dir| wiped::run(server, dir, wiped::Restart::AroundUndo)),
+        test("wiped-restarted-after", |server, dir| wiped::run(server, dir, wiped::Restart::AfterUndo)),
     ];
     tests.extend(SCENARIOS.iter().map(|undo| test(undo.name, |server, dir| undo.run(server, dir))));
     tests.extend(MISTAKES.iter().map(|mistake| test(mistake.name, |server, dir| mistake.run(server, dir))));

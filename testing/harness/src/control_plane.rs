@@ -103,6 +103,11 @@ impl ControlPlane {
         self.spawn(&mut controllers, "controllers.log", "get serviceaccount default")
     }
 
+    /// Kills the controller manager. It can then be started again.
+    pub fn stop_controllers(&mut self) {
+        self.processes.truncate(1);
+    }
+
     /// Waits until the controller manager has its leader lease.
     pub fn wait_for_leader_lease(&mut self) -> Result {
         let controllers = self.processes.get_mut(1).ok_or("the controllers were not started")?;
@@ -181,8 +186,13 @@ impl ControlPlane {
 
     /// The same for output that is not one JSON value.
     pub fn etcdctl_text(&self, arguments: &str) -> Result<String> {
+        run::text(&mut self.etcdctl_command(arguments))
+    }
+
+    /// The command that [`ControlPlane::etcdctl`] runs.
+    pub fn etcdctl_command(&self, arguments: &str) -> Command {
         let mut command = self.command(self.dir.join("etcdctl"));
         command.args(["--endpoints", &self.store.endpoints(), "-w", "json"]).args(arguments.split(' '));
-        run::text(&mut command)
+        command
     }
 }

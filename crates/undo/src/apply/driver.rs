@@ -367,6 +367,7 @@ impl<F: FnMut(Event<'_>)> Driver<F> {
         // write it a second time.
         plan.needs.deleted =
             plan.steps.extract_if(.., |step| written.contains_key(&step.0)).map(|step| step.0).collect();
+        plan.check_too(written.keys());
         let is_new = plan.hash() != run.plan_hash;
         run.done = run.done.max(written.len() as u64);
         (run.plan_hash, run.keys) = (plan.hash(), run.done + plan.steps.len() as u64);

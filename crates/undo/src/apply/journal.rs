@@ -359,7 +359,7 @@ impl Run {
                 written.remove(key);
             }
         }
-        plan.steps.retain(|(key, ..)| !written.contains_key(key));
+        plan.earlier_steps = plan.steps.extract_if(.., |(key, ..)| written.contains_key(key)).collect();
         self.done = written.len() as u64;
         plan.needs.deleted = deleted_meanwhile(client, plan, &written).await?;
         Ok(written)

@@ -83,7 +83,7 @@ pub(crate) async fn check_accounts(
 ) -> Result<(), UndoError> {
     let is_account = |key: &Bytes| plan.layout.name(key).is_some_and(|name| name.is_default_account());
     let mut replaced = Vec::new();
-    for (key, _, step) in plan.steps.iter().filter(|(key, ..)| displaced.contains(key) && is_account(key)) {
+    for (key, _, step) in plan.steps_of_run().filter(|(key, ..)| displaced.contains(key) && is_account(key)) {
         let (Step::Put(value), Some(now)) = (step, past.key_at(key, 0).await?) else { continue };
         let new = Object::read(&plan.layout, &now);
         let old = Object::read(&plan.layout, &KeyValue { value: value.clone(), ..now });
@@ -133,8 +133,8 @@ pub(crate) async fn check_claims(past: &impl HistoryReader, plan: &mut Plan) -> 
 /// Notes the namespaces that have lost their finalizer since the undo run wrote over them.
 pub(crate) async fn check_finalizers(past: &impl HistoryReader, plan: &mut Plan) -> Result<(), UndoError> {
     let mut lost = Vec::new();
-    for step in plan.steps.iter().filter(|(key, ..)| plan.layout.name(key).is_some_and(|it| it.resource == NAMESPACES))
-    {
+    let is_namespace = |key: &Bytes| plan.layout.name(key).is_some_and(|name| name.resource == NAMESPACES);
+    for step in plan.steps_of_run().filter(|(key, ..)| is_namespace(key)) {
         let (key, 1.., Step::Put(value)) = step else { continue };
         let Some(now) = past.key_at(key, 0).await? else { continue };
         let has_finalizer = |kv: &KeyValue| Object::read(&plan.layout, kv).is_some_and(|it| it.has_finalizer);

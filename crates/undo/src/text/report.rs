@@ -326,7 +326,11 @@ fn explain_unusable(request: &UndoRequest, plan: &Plan, deleted: &[Bytes], notes
         by_cause.entry(warning).or_default().push(key);
     }
     for (warning, keys) in by_cause {
-        notes.list_with_hint("restored, but not usable", keys, &explain(request, plan, warning));
+        let what = match warning {
+            Warning::CollectorOutdated => "was deleted, so the restored objects may not stay",
+            _ => "restored, but not usable",
+        };
+        notes.list_with_hint(what, keys, &explain(request, plan, warning));
     }
 }
 

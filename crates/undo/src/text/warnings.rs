@@ -111,6 +111,7 @@ pub fn explain(request: &UndoRequest, plan: &Plan, warning: &Warning) -> String 
         Warning::OwnerGone { kind, name, key, replaced } => {
             owners::owner_gone(context, kind, name, key.as_ref(), *replaced)
         }
+        Warning::CollectorOutdated => owners::collector_outdated(context),
         Warning::Missing(key) => owners::missing(context, key),
         Warning::LeftBehind => owners::left_behind(context),
         Warning::OwnerInUse => owners::owner_in_use(context),

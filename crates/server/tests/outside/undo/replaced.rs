@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use dolmen_undo::apply::driver::{Driver, Event};
+use dolmen_undo::apply::journal::Run;
 use dolmen_undo::request::{Restore, Source, Target, UndoRequest};
 use dolmen_undo::text::report::{PlanText, Report};
 use serde_json::{Value, json};
 
 use super::tenants::install;
-use super::{apply, client_of, ctl, plan};
+use super::{apply, client_of, ctl, plan, script};
 use crate::outputs::paste;
 use crate::server::Server;
 
@@ -46,6 +47,27 @@ async fn a_new_default_account_is_not_back_without_its_settings() {
         let (is_complete, notes) = undo_wipe(ACCOUNT, old, is_before_plan).await;
         assert!(!is_complete && notes.contains("registry-login"), "{is_before_plan}: {notes}");
     }
+}
+
+#[tokio::test]
+async fn an_account_that_is_replaced_while_the_run_is_interrupted_is_not_back_without_its_settings() {
+    let server = Server::start();
+    let client = client_of(&server).await;
+    install(&server, "/registry");
+    let old = json!({"metadata": {"uid": "old"}, "imagePullSecrets": [{"name": "registry-login"}]});
+    script(&server, &format!("put {ACCOUNT} {old};del --prefix /registry/"));
+    let (history, wait) = (client.clone(), Duration::ZERO);
+    let mut driver = Driver { history, wait, watch: wait, may_plan_early: false, report: |_: Event<'_>| {} };
+    let request = UndoRequest::Restore(Restore::new(Target::Prefix("/registry/".into()), Source::Deletion));
+    let proposal = driver.propose(request, None).await.expect("a plan");
+    let first = driver.apply(&client, proposal, "undo".to_owned()).await.expect("a run");
+
+    script(&server, &format!("del {ACCOUNT};put {ACCOUNT} {}", json!({"metadata": {"uid": "new"}})));
+    let run = Run::find(&client, first.run.id).await.expect("a record");
+    let remainder = driver.remainder(run, first.request, None).await.expect("a plan");
+    let report = Report(driver.resume(&client, remainder).await.expect("a run"));
+    let notes = report.notes(PlanText::NotShown).join("\n");
+    assert!(!report.is_complete() && notes.contains("registry-login"), "{notes}");
 }
 
 #[tokio::test]
@@ -87,6 +109,30 @@ fn put(server: &Server, key: &str, age: &str, owner: Option<(&str, &str, &str)>)
     let uid = format!("{}-{age}", key.rsplit('/').next().expect("a name"));
     let object = json!({"apiVersion": "v1", "metadata": {"uid": uid, "ownerReferences": Vec::from_iter(owner)}});
     ctl(server, &format!("put /registry/{key} {object}"));
+}
+
+#[test]
+fn owned_objects_are_not_known_to_stay_if_the_garbage_collector_has_lost_its_account() {
+    for (has_account, scope) in
+        [(true, "--prefix /registry/"), (true, "--namespace shop"), (false, "--prefix /registry/")]
+    {
+        let server = Server::start();
+        install(&server, "/registry");
+        put(&server, "deployments/shop/db", "old", None);
+        put(&server, "secrets/shop/password", "old", Some(("Deployment", "db", "old")));
+        if has_account {
+            put(&server, "serviceaccounts/kube-system/generic-garbage-collector", "old", None);
+        }
+        ctl(&server, "del --prefix /registry/");
+        let result = apply(&server, scope);
+        if has_account {
+            let result = result.exits(3).names("Stop kube-controller-manager");
+            let again = result.stderr.lines().last().and_then(|line| line.split('`').nth(1)).expect("a command");
+            paste(&format!("{again} --wait=0s")).ok();
+        } else {
+            result.ok().omits("kube-controller-manager");
+        }
+    }
 }
 
 #[test]

@@ -17,6 +17,14 @@ pub(super) fn owner_gone(context: &Context, kind: &str, name: &str, key: Option<
     )
 }
 
+pub(super) fn collector_outdated(Context { again, .. }: &Context) -> String {
+    format!(
+        "the garbage collector has lost its permissions. Until it restarts, it can delete restored objects that have owners, \
+         claims included, even many minutes later. Stop kube-controller-manager before you apply the plan, and start it \
+         afterwards. If you have already applied it, restart it now. Then run `{again}` to check."
+    )
+}
+
 pub(super) fn missing(context: &Context, key: &Bytes) -> String {
     let Context { again, .. } = context;
     format!(
