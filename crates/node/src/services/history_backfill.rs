@@ -34,11 +34,9 @@ const MAX_BATCH_RECORDS: usize = 1 << 16;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Pause between attempts to find one.
 const SOURCE_PAUSE: Duration = Duration::from_secs(1);
-/// Time limit for the store to write a batch, which does not happen on a full disk.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time limit for the store to take the end of a transfer that it does not know as running.
 const EXTEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval for checking whether the store has done either.
+/// Interval for checking whether the store has done that, or has written a batch.
 const POLL: Duration = Duration::from_millis(10);
 
 /// Whether a member has never had the history before `floor`, which is the first revision of its own.
@@ -67,8 +65,6 @@ pub enum TransferError {
     SourcesSilent,
     #[error("the disk is nearly full")]
     NoSpace,
-    #[error("timed out writing the copied history: is the disk full?")]
-    NotWritten,
     #[error("the store has changed meanwhile, or its disk is full")]
     NotExtended,
     #[error("cannot read the store")]
@@ -121,7 +117,6 @@ enum Stage {
 
 /// A batch that the store writes.
 struct Writing {
-    since: Mono,
     /// The revision after its last page.
     end: Revision,
     bytes: usize,
@@ -284,11 +279,11 @@ impl Transfer {
             return self.fetch(now, self.next, to);
         }
         match &self.writing {
-            Some(writing) if elapsed(writing.since, now) < WRITE_TIMEOUT => Ok(Action::Sleep(POLL)),
-            Some(_) => Err(TransferError::NotWritten),
+            // Purges come first, and may take long.
+            Some(_) => Ok(Action::Sleep(POLL)),
             // The times and purges come last, in a summary, so that a restart does not have to keep them.
             None if self.batch.is_empty() => self.fetch(now, Revision::default(), 0),
-            None => Ok(self.write(now)),
+            None => Ok(self.write()),
         }
     }
 
@@ -323,7 +318,10 @@ impl Transfer {
         });
         if let Err(error) = added {
             self.source = None;
-            self.sources.note_failure(source);
+            // A purge ends by itself, so it is no reason to settle for a shorter history.
+            if error != SourceError::Purging {
+                self.sources.note_failure(source);
+            }
             return Ok(Action::Interrupted { source, error });
         }
         self.sources.note_success(source);
@@ -351,8 +349,8 @@ impl Transfer {
         page::add_purges(&mut self.purges, page);
     }
 
-    fn write(&mut self, now: Mono) -> Action {
-        self.writing = Some(Writing { since: now, end: self.next, bytes: std::mem::take(&mut self.batch_bytes) });
+    fn write(&mut self) -> Action {
+        self.writing = Some(Writing { end: self.next, bytes: std::mem::take(&mut self.batch_bytes) });
         self.sent += self.batch.len() as u64;
         self.batch.reverse();
         Action::Send(Backfill::Records(std::mem::take(&mut self.batch)))

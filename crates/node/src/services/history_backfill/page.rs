@@ -83,11 +83,15 @@ pub(super) fn check_purges(page: &PastPage, to: i64, index: u64) -> Result<(), S
     // Earlier releases do not send their index.
     if (1..index).contains(&page.applied_index) {
         Err(SourceError::Behind)
-    } else if page.purges.iter().any(|purge| !purge.done && purge.revision < to) {
+    } else if is_purging(page, to) {
         Err(SourceError::Purging)
     } else {
         Ok(())
     }
+}
+
+pub(super) fn is_purging(page: &PastPage, to: i64) -> bool {
+    page.purges.iter().any(|purge| !purge.done && purge.revision < to)
 }
 
 /// Adds the purges of a page that are not known yet.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dolmen_proto::dolmen::v1::PastPage;
 use dolmen_types::MemberId;
 
-use super::page::{check, oldest};
+use super::page::{check, is_purging, oldest};
 
 /// A member that has failed this often in a row yields to those with a shorter history.
 const MAX_FAILURES: u32 = 3;
@@ -33,13 +33,13 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    /// The member with the longest history before revision `to`. Of equals, the one whose history is least thinned, and
-    /// then the one that has failed least.
+    /// The member with the longest history before revision `to`. Of equals, the one whose history is least thinned, then
+    /// one that has finished its purges, and then the one that has failed least.
     pub fn choose<'s>(&self, survey: &'s Survey, to: i64) -> Option<&'s (MemberId, PastPage)> {
         let able = survey.summaries.iter().filter(|(_, summary)| check(summary, to).is_ok());
         able.min_by_key(|(member, summary)| {
             let failures = self.failures.get(member).copied().unwrap_or(0);
-            (failures / MAX_FAILURES, oldest(summary), summary.floor, failures)
+            (failures / MAX_FAILURES, oldest(summary), summary.floor, is_purging(summary, to), failures)
         })
     }
 
