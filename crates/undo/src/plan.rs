@@ -153,6 +153,8 @@ pub struct Plan {
     pub(super) returning_crds: BTreeSet<Bytes>,
     /// The objects that the workloads need which the steps bring back.
     pub(super) referenced: BTreeSet<Bytes>,
+    /// See [`Scope::lost_collectors`].
+    pub(super) lost_collectors: BTreeSet<Bytes>,
     /// The values that the steps overwrite.
     pub current_values: BTreeMap<Bytes, Bytes>,
     /// If this plan reverts an earlier undo and must be refused, the reason.
@@ -220,14 +222,11 @@ impl Plan {
     /// Has the end of the run check the keys that it wrote before an interruption, if their steps are not known.
     pub(super) fn check_too<'a>(&mut self, written: impl Iterator<Item = &'a Bytes>) {
         for key in written {
-            let Some(name) = self.layout.name(key) else { continue };
             // A Job may have a controller; see `objects`.
-            if name.resource != "jobs" {
+            if self.layout.name(key).is_some_and(|name| name.resource != "jobs") {
                 self.objects.insert(key.clone());
             }
-            if collector::is_account(key, &name) {
-                self.warn_unusable(Warning::CollectorOutdated, key);
-            }
+            collector::check_key(self, key, true);
         }
     }
 

@@ -35,6 +35,8 @@ pub struct Scope {
     /// Deleted objects that may have belonged to the requested ones, but whose owners are hidden by encryption. The
     /// undo is reported as incomplete until the user decides with `--include` or `--exclude`.
     pub undecided: BTreeSet<Bytes>,
+    /// The garbage collectors' ServiceAccounts that went with the undone deletions, also outside the scope.
+    pub lost_collectors: BTreeSet<Bytes>,
     /// The `--include` patterns, which add keys to the plan.
     pub include: Vec<Bytes>,
     /// The `--exclude` patterns. Matching keys are left as they are.

@@ -14,6 +14,7 @@ use crate::plan::Plan;
 use crate::plan::dependents::Dependents;
 use crate::planted::Bug;
 use crate::request::{Release, Restore, Target};
+use crate::review::collector;
 use crate::rows::Reason;
 use crate::scope::Scope;
 use crate::source::history::{self, Coverage, HistoryReader};
@@ -70,7 +71,8 @@ impl Selection {
             *restore = restore.clone().with_deletions(deletions.iter().map(|it| it.id));
             members = Some(choice::members(&deletions));
         }
-        let scope = Scope { members, ..restore.scope() };
+        let lost_collectors = collector::accounts(&scope.layout, &deletions);
+        let scope = Scope { members, lost_collectors, ..restore.scope() };
         selection.dependents = Dependents::of_offers(past, &scope, &deletions, &selection.offers).await?;
         Self { scope, deletions, others, ..selection }.complete(restore, coverage.clock)
     }
@@ -82,7 +84,7 @@ impl Selection {
         revision: i64,
         seen: i64,
     ) -> Result<Self, UndoError> {
-        let scope = restore.scope();
+        let mut scope = restore.scope();
         let clock = past.coverage().clock;
         let mut selection = Self { at: Some(revision), ..Self::default() };
         if restore.target != Target::All {
@@ -92,6 +94,7 @@ impl Selection {
                 !it.is_routine() && has_later_key && choice::concerns(it, restore, &scope)
             };
             let undone: Vec<Deletion> = all.iter().filter(is_undone).cloned().collect();
+            scope.lost_collectors = collector::accounts(&scope.layout, &undone);
             selection.offers = choice::offers(&all, &undone, &scope, clock);
             selection.dependents = Dependents::of_offers(past, &scope, &undone, &selection.offers).await?;
             // Without times, a revision is the user's guess at where the mistake began, rather than a chosen state.

@@ -7,28 +7,41 @@
 //!
 //! The sign of this is the collector's ServiceAccount, which exists only if it needs permissions of its own.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
 use super::objects;
-use crate::layout::Name;
+use crate::deletion::Deletion;
+use crate::layout::{Layout, Name};
 use crate::plan::{Candidates, Plan};
 use crate::scope::Scope;
 use crate::warning::Warning;
 
-const ACCOUNTS: &str = "serviceaccounts";
-const ACCOUNT: &[u8] = b"kube-system/generic-garbage-collector";
+/// The key of the account of the collector that is responsible for an object.
+fn account_for(name: &Name) -> Bytes {
+    name.global("serviceaccounts", b"kube-system/generic-garbage-collector")
+}
 
-/// Makes the run incomplete if it restores the collector's account, or dependents that were deleted with it.
+/// The collectors' accounts among the keys of some deletions.
+pub(crate) fn accounts(layout: &Layout, deletions: &[Deletion]) -> BTreeSet<Bytes> {
+    let keys = deletions.iter().flat_map(|it| it.members.keys());
+    keys.filter(|key| layout.name(key).is_some_and(|name| account_for(&name) == *key)).cloned().collect()
+}
+
+/// Makes the run incomplete if it restores a collector's account, or dependents that were deleted with it.
 pub(super) fn check(scope: &Scope, candidates: &Candidates, plan: &mut Plan) {
-    for (key, name, _, object) in objects(&scope.layout, candidates).filter(|(_, _, it, _)| it.brings_back()) {
-        let account = name.global(ACCOUNTS, ACCOUNT);
+    plan.lost_collectors.clone_from(&scope.lost_collectors);
+    for (key, .., object) in objects(&scope.layout, candidates).filter(|(_, _, it, _)| it.brings_back()) {
         // A finished pod may expire with its Job, so that each repetition restores it.
-        let may_be_collected = object.encrypted || !object.owners.is_empty() && !object.progress.finished;
-        if *key == account || may_be_collected && scope.member(&account).is_some() {
-            plan.warn_unusable(Warning::CollectorOutdated, &account);
-        }
+        check_key(plan, key, object.encrypted || !object.owners.is_empty() && !object.progress.finished);
     }
 }
 
-/// Whether a key with this name is the collector's account.
-pub(crate) fn is_account(key: &[u8], name: &Name) -> bool {
-    name.global(ACCOUNTS, ACCOUNT) == key
+/// As [`check`], for one restored key.
+pub(crate) fn check_key(plan: &mut Plan, key: &Bytes, may_have_owner: bool) {
+    let Some(account) = plan.layout.name(key).as_ref().map(account_for) else { return };
+    if *key == account || may_have_owner && plan.lost_collectors.contains(&account) {
+        plan.warn_unusable(Warning::CollectorOutdated, &account);
+    }
 }

@@ -277,7 +277,7 @@ pub(crate) fn ranges_by_folder<'a>(keys: impl IntoIterator<Item = &'a Bytes>) ->
     shared.map(|some| (some[0].0.clone(), some[some.len() - 1].1.clone())).collect()
 }
 
-/// The parts of `ranges`, which have an end, that lie in `outer`.
+/// The parts of `ranges`, which are no single keys, that lie in `outer`.
 pub(crate) fn within(outer: &[Range], ranges: Vec<Range>) -> Vec<Range> {
     let mut parts = Vec::new();
     for (start, end) in ranges {
@@ -287,10 +287,11 @@ pub(crate) fn within(outer: &[Range], ranges: Vec<Range>) -> Vec<Range> {
                 [0] => end.clone(),
                 _ => own_end.clone(),
             };
-            parts.push((own_start.max(&start).clone(), own_end.min(end.clone())));
+            let end = if end == [0][..] { own_end } else { own_end.min(end.clone()) };
+            parts.push((own_start.max(&start).clone(), end));
         }
     }
-    parts.retain(|(start, end)| start < end);
+    parts.retain(|(start, end)| start < end || *end == [0][..]);
     parts
 }
 

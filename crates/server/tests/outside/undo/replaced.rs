@@ -113,9 +113,12 @@ fn put(server: &Server, key: &str, age: &str, owner: Option<(&str, &str, &str)>)
 
 #[test]
 fn owned_objects_are_not_known_to_stay_if_the_garbage_collector_has_lost_its_account() {
-    for (has_account, scope) in
-        [(true, "--prefix /registry/"), (true, "--namespace shop"), (false, "--prefix /registry/")]
-    {
+    for (has_account, scope) in [
+        (true, "--prefix /registry/"),
+        (true, "--namespace shop"),
+        (true, "--namespace shop --at rev:7"),
+        (false, "--prefix /registry/"),
+    ] {
         let server = Server::start();
         install(&server, "/registry");
         put(&server, "deployments/shop/db", "old", None);

@@ -260,7 +260,7 @@ async fn a_run_of_removals_that_the_watch_cuts_off_is_restored_without_its_id() 
 async fn the_last_deletion_of_a_prefix_is_found_beyond_the_watch_however_briefly_its_keys_lived() {
     let server = Server::start();
     let client = client_of(&server).await;
-    for folder in ["/app/old/", "/app/new/"] {
+    for folder in ["app/old/", "app/new/"] {
         for at in 0..30 {
             put(&client, &format!("{folder}{at}"), "1").await;
         }
@@ -269,8 +269,10 @@ async fn the_last_deletion_of_a_prefix_is_found_beyond_the_watch_however_briefly
         tick(&client, 30).await;
     }
     write_mebibytes(&client, 66).await;
-    let steps = plan(&client, Restore::new(Target::Prefix("/app/".into()), Source::Deletion)).await.steps;
-    assert!(steps.len() == 30 && steps.iter().all(|(key, ..)| key.starts_with(b"/app/new/")), "{steps:?}");
+    for prefix in ["app/", ""] {
+        let steps = plan(&client, Restore::new(Target::Prefix(prefix.into()), Source::Deletion)).await.steps;
+        assert!(steps.len() == 30 && steps.iter().all(|(key, ..)| key.starts_with(b"app/new/")), "{prefix}: {steps:?}");
+    }
 }
 
 #[tokio::test]
