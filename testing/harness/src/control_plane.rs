@@ -23,6 +23,9 @@ const PROGRAMS: [(&str, &[&str]); 4] = [
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
 const TOKEN: &str = "test";
+const MANAGER_TOKEN: &str = "manager";
+/// For a controller manager that has only its own permissions, and not an administrator's.
+pub const MANAGER_KUBECONFIG: &str = "manager.kubeconfig";
 /// Base64 of 32 bytes.
 const ENCRYPTION_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 
@@ -124,16 +127,20 @@ impl ControlPlane {
         let request =
             "req -x509 -newkey rsa:2048 -nodes -keyout key -out crt -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
         run::text(self.command("openssl").args(request.split(' ')))?;
-        run::write(&self.dir.join("tokens"), &format!("{TOKEN},admin,1,system:masters\n"))?;
-        let kubeconfig = json!({
-            "apiVersion": "v1",
-            "kind": "Config",
-            "current-context": "test",
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            "clusters": [{"name": "test", "cluster": {"server": url, "certificate-authority": "crt"}}],
-            "users": [{"name": "test", "user": {"token": TOKEN}}],
-        });
-        run::write(&self.dir.join("kubeconfig"), &kubeconfig.to_string())
+        let tokens = format!("{TOKEN},admin,1,system:masters\n{MANAGER_TOKEN},system:kube-controller-manager,2\n");
+        run::write(&self.dir.join("tokens"), &tokens)?;
+        for (file, token) in [("kubeconfig", TOKEN), (MANAGER_KUBECONFIG, MANAGER_TOKEN)] {
+            let kubeconfig = json!({
+                "apiVersion": "v1",
+                "kind": "Config",
+                "current-context": "test",
+                "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+                "clusters": [{"name": "test", "cluster": {"server": url, "certificate-authority": "crt"}}],
+                "users": [{"name": "test", "user": {"token": token}}],
+            });
+            run::write(&self.dir.join(file), &kubeconfig.to_string())?;
+        }
+        Ok(())
     }
 
     /// Starts a process, and waits until `kubectl` succeeds with the arguments `ready`.

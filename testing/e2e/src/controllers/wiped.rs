@@ -9,12 +9,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::LATER;
-use crate::control_plane::{ControlPlane, PATIENCE};
+use crate::control_plane::{ControlPlane, MANAGER_KUBECONFIG, PATIENCE};
 use crate::run::Result;
 use crate::wait;
 
-const FLAGS: [&str; 2] = ["--leader-elect=false", "--use-service-account-credentials"];
-const UNDO: &str = "undo --prefix /registry/";
+const FLAGS: [&str; 4] =
+    ["--leader-elect=false", "--use-service-account-credentials", "--kubeconfig", MANAGER_KUBECONFIG];
 /// The collector's next retry then comes after undo's own check.
 const OUTAGE: Duration = Duration::from_secs(22);
 
@@ -33,23 +33,23 @@ pub fn run(server: &Path, dir: &Path, restart: Restart) -> Result {
     let owned = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "owned", "ownerReferences": owners}});
     plane.create("default", &owned.to_string())?;
     wait_for_collector(&plane, &owned)?;
-    plane.etcdctl("del --prefix /registry/")?;
+    let deleted = plane.etcdctl("del --prefix /registry/")?;
+    let undo = format!("undo --prefix /registry/ --deletion {}", deleted["header"]["revision"]);
     sleep(OUTAGE);
 
     if restart == Restart::AroundUndo {
         plane.stop_controllers();
     }
-    let plan = last_line(&plane, UNDO)?;
+    let plan = last_line(&plane, &undo)?;
     let warnings = plan["warnings"].to_string();
-    if !warnings.contains("Stop kube-controller-manager") || apply(&plane, UNDO)?.is_empty() {
-        return Err(format!("undo should warn of the garbage collector, and not report success: {warnings}"));
+    if !warnings.contains("Stop kube-controller-manager") || apply(&plane, &undo)?.is_empty() {
+        return Err(format!("undo should warn of the garbage collector, and not report success: {plan}"));
     }
     plane.stop_controllers();
     plane.start_controllers(&FLAGS)?;
-    let again = format!("{UNDO} --deletion {}", plan["deletions"][0]);
     // The first repetition restores what the collector has deleted before its restart, if anything.
-    apply(&plane, &again)?;
-    let not_back = apply(&plane, &again)?;
+    apply(&plane, &undo)?;
+    let not_back = apply(&plane, &undo)?;
     if !not_back.is_empty() {
         return Err(format!("the repeated undo should succeed, but lacks {not_back:?}"));
     }
