@@ -77,12 +77,13 @@ impl Loss {
 
 impl fmt::Display for Loss {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let others = if self.is_certain { "no other member" } else { "no other member that was reached" };
+        let others =
+            if self.is_certain { "no other member" } else { "some members could not be asked, and none of the others" };
         write!(out, "{others} has the history from revision {}", self.first_revision)?;
         if let Some(end) = self.remains_from {
             write!(out, " to {end}")?;
         }
-        out.write_str(if self.is_being_copied { ", and its copy is not complete" } else { "" })
+        out.write_str(if self.is_being_copied { ", and a new member is still copying it" } else { "" })
     }
 }
 

@@ -9,7 +9,6 @@ use dolmen_admin::history::{beginning, copy_progress};
 use dolmen_admin::shadow::membership::is_at_shadow;
 use dolmen_cli::humanize::{self, size};
 use dolmen_cli::json::{self, Object};
-use dolmen_cli::progress::Bar;
 use dolmen_cli::{Call, Command, Failure, Flag, escape, note, table};
 use dolmen_client::history::CoverageResponse;
 use dolmen_client::{Code, Error, text};
@@ -184,7 +183,6 @@ fn purge(call: &Call) -> Result<(), Failure> {
         }
         let (view, timeout) = (link.view().await?, link.options.command_timeout);
         let sources = history_sources(&view, timeout).await;
-        let bar = Bar::count("members", Some(sources.len() as u64));
         let mut members = Vec::new();
         for HistorySource { endpoint, name, answer } in sources {
             let why = match answer {
@@ -192,9 +190,7 @@ fn purge(call: &Call) -> Result<(), Failure> {
                 Err(error) => Some(unconfirmed(&error)),
             };
             members.push(Confirmation { endpoint, name, why });
-            bar.add(1);
         }
-        bar.finish();
         write_stdout(shown(&superseded, &link, &members).as_bytes())?;
         for Confirmation { endpoint, name, why } in &members {
             let place = if endpoint.is_empty() { String::new() } else { format!(" at {}", escape::line(endpoint)) };
