@@ -10,10 +10,41 @@ const TOLERANCE: f64 = 1.25;
 
 /// The known losses: the shape, the figure, and the reason. The page has a reason only while the figure loses.
 const LOSSES: &[(&str, &str, &str)] = &[
+    ("long-keys", "CPU us, put", LONG_KEYS),
+    ("long-keys", "written KiB, key", LONG_KEYS),
+    (
+        "distant-put",
+        "round trips, best put",
+        "Dolmen admits a request above 64 KiB before the rest of it is sent, so that a flood of them waits in its sender's memory.",
+    ),
+    ("watch-resume", "CPU us, watch", PASSES),
+    ("watch-reconnect", "CPU us, watch", PASSES),
+    (
+        "tls-rsa",
+        "CPU us, connection that offers to resume",
+        "Dolmen never resumes a TLS session, because that would skip the check whether the certificate has been revoked.",
+    ),
+    (
+        "trickle",
+        "CPU us, second",
+        "Dolmen's members regularly hash their keys and compare them. By default, etcd's do not.",
+    ),
     ("cold-list", "major faults, first list", READ_ON_DEMAND),
     ("cold-scattered", "major faults, first list", READ_ON_DEMAND),
     ("cold-scattered", "disk MiB", "Dolmen keeps the compacted changes for undo, and etcd discards them."),
+    (
+        "history",
+        "memory MiB, peak of the start",
+        "A start reads the newest file of the log and that of the store into memory to verify them. Their size does not grow \
+         with the history.",
+    ),
 ];
+
+const LONG_KEYS: &str = "Dolmen writes a key three times: to the log, with its value, and to the footer from which a start \
+    builds the index. etcd writes it twice. Most of the CPU time goes into copying these keys.";
+
+const PASSES: &str = "One pass over the revisions serves all watches that are behind. etcd begins a pass every 100 ms, and Dolmen \
+    as soon as the last one has ended, so fewer watches share each pass. The passes use at most one core.";
 
 const READ_ON_DEMAND: &str =
     "etcd reads its whole database when it starts. Dolmen reads a value when a client first asks for it.";
