@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dolmen_admin::history::Filter;
+use dolmen_admin::history::{Filter, prefix_range};
 
 use crate::layout::Layout;
 use crate::source::history::{self, Range};
@@ -13,6 +13,9 @@ const MAX_FILTER_BYTES: usize = 65;
 /// The resources that have most of a cluster's tombstones. Leaving one out takes one more request, for which an older
 /// member scans all tombstones of the period. So the other resources are read across all namespaces.
 const OFTEN_DELETED: &[&str] = &["events", "jobs", "leases", "pods", "replicasets"];
+/// The namespaced resources that have most of a cluster's changes. A member reads all changes of its history for a range
+/// that has many of them, and looks up the others by key.
+const OFTEN_WRITTEN: &[&str] = &["events", "leases", "pods"];
 
 /// All keys, except the objects that some resources have in other namespaces.
 #[derive(Default)]
@@ -41,7 +44,7 @@ impl Part {
         skipped.retain(|range| self.narrowed.contains(range));
         let mut reads = all_tombstones(&history::without(outer, skipped.clone()));
         if !skipped.is_empty() {
-            reads.extend(self.namespaces.iter().flat_map(|name| tombstones_in_namespace(outer, name)));
+            reads.extend(self.namespaces.iter().flat_map(|name| tombstones_in_namespace(layout, outer, name)));
         }
         reads
     }
@@ -52,10 +55,14 @@ pub(crate) fn all_tombstones(ranges: &[Range]) -> Vec<TombstoneRead> {
 }
 
 /// These do not include the tombstones of the Namespace itself.
-pub(crate) fn tombstones_in_namespace(ranges: &[Range], name: &[u8]) -> Vec<TombstoneRead> {
+pub(crate) fn tombstones_in_namespace(layout: &Layout, ranges: &[Range], name: &[u8]) -> Vec<TombstoneRead> {
+    let busy = layout.ranges_of(OFTEN_WRITTEN);
+    let folders = busy.iter().map(|(folder, _)| prefix_range(&[folder, name, b"/"].concat()));
+    let mut parts = history::within(ranges, folders.collect());
+    parts.extend(history::without(ranges, busy));
     let mut segment = [b"/", name, b"/"].concat();
     segment.truncate(MAX_FILTER_BYTES);
-    tombstones_containing(ranges, &segment.into())
+    tombstones_containing(&parts, &segment.into())
 }
 
 fn tombstones_containing(ranges: &[Range], text: &Bytes) -> Vec<TombstoneRead> {

@@ -125,7 +125,7 @@ impl<R: HistoryReader> Focus<'_, R> {
         let mut reads = Vec::new();
         let mut keys = BTreeSet::<Bytes>::new();
         for name in namespaces {
-            reads.extend(tombstones_in_namespace(ranges, name));
+            reads.extend(tombstones_in_namespace(layout, ranges, name));
             for (folder, _) in layout.ranges_of(&[NAMESPACES]) {
                 keys.insert([folder, name.clone()].concat().into());
             }
