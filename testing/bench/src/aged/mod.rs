@@ -83,15 +83,17 @@ impl Trial<'_> {
         if side == 0 { self.check_history() } else { Ok(()) }
     }
 
-    /// A member shrinks its history at its limit or on a nearly full disk, and would then be measured with fewer changes.
+    /// The history is thinned when it reaches its limit, which leaves most of it. A nearly full disk can leave far less.
     fn check_history(&self) -> Result {
         let status = run::text(&mut self.tool(&["history", "status", "-w", "json"]))?;
-        if status.contains(r#""first_revision":1,"#) && !status.contains("thinned_from") {
+        let half_mib = store::HISTORY_BYTES * self.bench.request.scale / MIB / 2.0;
+        let is_full = self.figures.get("history_mib").is_some_and(|mib| *mib >= half_mib);
+        if is_full || status.contains(r#""first_revision":1,"#) {
             return Ok(());
         }
         Err(format!(
-            "the history has lost changes, because it has reached its limit or less than a fifth of the disk was free: \
-             remove target/bench/aged, and fill it again on an idle machine\n{status}"
+            "the history is neither complete nor full, probably because less than a fifth of the disk was free: \
+             remove target/bench/aged, and fill it again\n{status}"
         ))
     }
 

@@ -14,7 +14,7 @@ use crate::{Bench, QUOTA};
 /// The changes between two compactions.
 const CHANGES_PER_STEP: u64 = 500_000;
 /// The default limit of the history on a large disk.
-const HISTORY_BYTES: f64 = (4u64 << 30) as f64;
+pub const HISTORY_BYTES: f64 = (4u64 << 30) as f64;
 /// A transaction of the fill stands for a hundred writes, so the raft log is cut as much earlier.
 const FILL_FLAGS: [&str; 3] = ["--unsafe-no-fsync", "--snapshot-count=100", "--snapshot-catchup-entries=50"];
 const TIMEOUT: Duration = Duration::from_secs(900);

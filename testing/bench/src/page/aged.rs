@@ -8,7 +8,8 @@ use crate::results::Results;
 const INTRODUCTION: &str = "\n## A member with a full history\n\n\
     One member holds pods, nodes, leases and ConfigMaps of 5 KB on average. With history, they were written evenly \
     between compacted changes, a hundred in each transaction. Of a thousand changes, 983 renew a node's lease, two update \
-    a node, and 15 create, change and delete a pod and its events. etcd keeps no history, so it has only the objects.\n\n\
+    a node, and 15 create, change and delete a pod and its events. These changes exceed the history's default limit of \
+    4 GiB, so the member has thinned out the older ones. etcd keeps no history, so it has only the objects.\n\n\
     Each member starts without a page cache. The cold list reads a hundredth of the objects, which are small and never \
     change. Then Dolmen's commands run in the order of the table. Undo plans for a namespace of 20 objects that was \
     deleted after the last compaction. Memory is the member's anonymous memory.\n\n";
