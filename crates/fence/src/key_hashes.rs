@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use dolmen_mvcc::HashKv;
+use dolmen_mvcc::{HashKv, RangeOptions};
 use dolmen_node::Handle;
-use dolmen_types::MemberId;
+use dolmen_types::{KeyRange, MemberId};
 
 use crate::agreement::{Outcome, compare_hashes};
 
@@ -121,6 +121,9 @@ impl Comparison {
             return Action::Ask { revision: 0, work: round.work };
         }
         let Some(outcome) = compare_hashes(node, &own, &theirs) else { return Action::Done(None) };
+        if outcome.differs() && !has_keys(node, own.hash_revision) {
+            return Action::Done(None);
+        }
         if outcome.differs() && !self.differed {
             // The pause is minutes for a large store, in which a member that is wrong would continue serving.
             self.due = round.began;
@@ -130,6 +133,13 @@ impl Comparison {
         self.agreed = (all_agree && own.hash_revision == round.revisions.0).then_some(round.revisions);
         Action::Done(Some(outcome))
     }
+}
+
+/// Whether the store is known to have a key at a revision. If it has none, two right members can differ: as in etcd, the hash
+/// that a compaction at this revision has stored then covers other records than the hash from before that compaction.
+fn has_keys(node: &Handle, revision: i64) -> bool {
+    let options = RangeOptions { revision, count_only: true, ..RangeOptions::default() };
+    node.reader().range(&KeyRange::From(Default::default()), &options).is_ok_and(|found| found.count > 0)
 }
 
 /// The number of other members; 0 if this one is not a member itself.

@@ -56,6 +56,14 @@ fn fifty_seeds_keep_every_promise() {
     panic!("a situation hardly occurs: {total}");
 }
 
+/// In this seed, a member with a full disk stands at a revision without keys, at which the others compact.
+#[test]
+fn a_member_that_lags_behind_a_compaction_of_an_empty_store_is_not_outvoted() {
+    let options = Options::default();
+    let report = run(2_083_013_835, &options);
+    assert!(report.failure.is_none(), "{}", report.text(&options));
+}
+
 #[test]
 fn planted_bugs_in_the_disk_service_are_found() {
     // Each search begins at a seed that is known to find the bug, and continues if the plans have changed since.
