@@ -3,6 +3,7 @@
 //! A plan is determined by two revisions, the one to restore and the one at which it was made, so it can be
 //! reconstructed from them: that is how an interrupted undo run is resumed ([`crate::apply::journal`]).
 
+pub(crate) mod collector;
 pub(crate) mod dependents;
 pub(crate) mod order;
 pub(crate) mod owners;
@@ -23,7 +24,6 @@ use crate::find::losses::{Cause, Losses};
 use crate::layout::{Layout, Name, may_own};
 use crate::object::{Object, Owner};
 use crate::request::detect::prefix_of;
-use crate::review::collector;
 use crate::rows::{self, Reason, Row};
 use crate::scope::Scope;
 use crate::warning::{Unreadable, Warning};

@@ -8,7 +8,6 @@
 //! objects and their current owners. For encrypted objects, the worst case is assumed.
 
 mod cluster;
-pub(super) mod collector;
 mod dependents;
 mod disks;
 mod formats;
@@ -28,7 +27,7 @@ use crate::layout::{
 };
 use crate::object::{self, Address, Object, Owner};
 use crate::plan::owners::{Owners, may_be};
-use crate::plan::{Candidate, Candidates, Needs, Plan};
+use crate::plan::{Candidate, Candidates, Needs, Plan, collector};
 use crate::planted::Bug;
 use crate::scope::Scope;
 use crate::warning::Warning;

@@ -11,10 +11,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::objects;
+use super::{Candidates, Plan};
 use crate::deletion::Deletion;
 use crate::layout::{Layout, Name};
-use crate::plan::{Candidates, Plan};
 use crate::scope::Scope;
 use crate::warning::Warning;
 
@@ -24,22 +23,23 @@ fn account_for(name: &Name) -> Bytes {
 }
 
 /// The collectors' accounts among the keys of some deletions.
-pub(crate) fn accounts(layout: &Layout, deletions: &[Deletion]) -> BTreeSet<Bytes> {
+pub(super) fn accounts(layout: &Layout, deletions: &[Deletion]) -> BTreeSet<Bytes> {
     let keys = deletions.iter().flat_map(|it| it.members.keys());
     keys.filter(|key| layout.name(key).is_some_and(|name| account_for(&name) == *key)).cloned().collect()
 }
 
 /// Makes the run incomplete if it restores a collector's account, or dependents that were deleted with it.
-pub(super) fn check(scope: &Scope, candidates: &Candidates, plan: &mut Plan) {
+pub(crate) fn check(scope: &Scope, candidates: &Candidates, plan: &mut Plan) {
     plan.lost_collectors.clone_from(&scope.lost_collectors);
-    for (key, .., object) in objects(&scope.layout, candidates).filter(|(_, _, it, _)| it.brings_back()) {
+    for (key, candidate) in candidates.iter().filter(|(_, it)| it.brings_back()) {
+        let Some(object) = &candidate.object else { continue };
         // A finished pod may expire with its Job, so that each repetition restores it.
         check_key(plan, key, object.encrypted || !object.owners.is_empty() && !object.progress.finished);
     }
 }
 
 /// As [`check`], for one restored key.
-pub(crate) fn check_key(plan: &mut Plan, key: &Bytes, may_have_owner: bool) {
+pub(super) fn check_key(plan: &mut Plan, key: &Bytes, may_have_owner: bool) {
     let Some(account) = plan.layout.name(key).as_ref().map(account_for) else { return };
     if *key == account || may_have_owner && plan.lost_collectors.contains(&account) {
         plan.warn_unusable(Warning::CollectorOutdated, &account);
