@@ -66,6 +66,8 @@ struct Round {
     work: Duration,
     /// Whether most others were behind, so that the round uses an earlier revision.
     is_ahead: bool,
+    /// Whether the hashes differed at a revision without keys, so that the round is repeated at the newest revisions.
+    is_repeated: bool,
     /// `None` while the others are asked for their newest revisions.
     own: Option<HashKv>,
 }
@@ -99,7 +101,8 @@ impl Comparison {
             self.due = round.began + HASH_SHARE * round.work;
         }
         round.own = own;
-        own.map_or(Action::Done(None), |own| Action::Ask { revision: own.hash_revision, work: round.work })
+        let Some(own) = own else { return Action::Done(None) };
+        Action::Ask { revision: if round.is_repeated { 0 } else { own.hash_revision }, work: round.work }
     }
 
     fn compare(&mut self, node: &Handle, answers: &[(MemberId, Answer)]) -> Action {
@@ -121,8 +124,10 @@ impl Comparison {
             return Action::Ask { revision: 0, work: round.work };
         }
         let Some(outcome) = compare_hashes(node, &own, &theirs) else { return Action::Done(None) };
-        if outcome.differs() && !has_keys(node, own.hash_revision) {
-            return Action::Done(None);
+        if outcome.differs() && !round.is_repeated && !has_keys(node, own.hash_revision) {
+            // Revision 0 is never answered with a stored hash.
+            round.is_repeated = true;
+            return Action::Hash { revision: 0 };
         }
         if outcome.differs() && !self.differed {
             // The pause is minutes for a large store, in which a member that is wrong would continue serving.

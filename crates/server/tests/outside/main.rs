@@ -18,6 +18,7 @@ mod checked_starts;
 mod compat;
 mod credentials;
 mod disconnects;
+mod divergence;
 mod floods;
 mod folders;
 mod handshakes;
