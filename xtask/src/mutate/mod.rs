@@ -25,6 +25,7 @@ mod wrap;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use self::baseline::Test;
@@ -33,6 +34,7 @@ use self::programs::Program;
 use self::tree::Tree;
 use self::trial::Trial;
 use self::verdicts::{Verdict, Verdicts};
+use crate::plan;
 use crate::run::{self, Arguments, Result, Scratch};
 
 /// The packages that are mutated, lower ones first.
@@ -54,6 +56,9 @@ const SIMULATOR: &str = "dolmen-sim";
 /// The other packages whose tests run the core in their own process.
 const ABOVE: &[&str] =
     &[SIMULATOR, "dolmen-transport", "dolmen-api", "dolmen-datadir", "dolmen-salvage", "dolmen-backup"];
+
+/// How many mutants run the tests of other crates at once, for each core. Those tests wait for half of their time.
+const TRIALS_PER_CORE: u32 = 3;
 
 struct Options {
     seed: u64,
@@ -206,14 +211,27 @@ impl Run {
         for package in packages {
             tests.extend(self.tests(package)?);
         }
-        for mutant in missed {
-            let id = mutant.id();
-            let reaching =
-                tests.iter().filter(|test| test.program.package != mutant.package && test.reached.contains(&id));
-            let (verdict, reason) = self.trial(mutant, &[]).judge(reaching.collect(), self.budget)?;
-            self.note(mutant, verdict, &reason)?;
-        }
-        Ok(())
+        let (queue, budget) = (Mutex::new(missed.into_iter()), self.budget);
+        let next = || queue.lock().expect("no thread panics with the lock").next();
+        let run = Mutex::new(self);
+        let work = |worker: usize| {
+            let scratch = Scratch::new(&format!("mutate-{worker}"))?;
+            while let Some(mutant) = next() {
+                let id = mutant.id();
+                let reaching =
+                    tests.iter().filter(|test| test.program.package != mutant.package && test.reached.contains(&id));
+                let reaching = reaching.collect();
+                let (verdict, reason) = Trial { id, own_build: &[], scratch: &scratch }.judge(reaching, budget)?;
+                run.lock().expect("no thread panics with the lock").note(mutant, verdict, &reason)?;
+            }
+            Ok(())
+        };
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| {
+            let workers: Vec<_> =
+                (0..cores * TRIALS_PER_CORE as usize).map(|worker| scope.spawn(move || work(worker))).collect();
+            plan::all(workers.into_iter().map(|worker| worker.join().expect("a trial does not panic")))
+        })
     }
 
     fn trial<'a>(&'a self, mutant: &Mutant, own_build: &'a [Program]) -> Trial<'a> {

@@ -43,7 +43,8 @@ impl Trial<'_> {
         let mut command = own.unwrap_or(&test.program).command(&test.name, &self.scratch.tmp());
         command.env(selector::ACTIVE, if is_mutated { &self.id } else { "" });
         let cpu = 5 * test.times.cpu + Duration::from_secs(2);
-        let clock = 5 * test.times.clock + Duration::from_secs(15);
+        // Other trials share its core.
+        let clock = super::TRIALS_PER_CORE * 5 * test.times.clock + Duration::from_secs(15);
         let ended = process::run(&mut command, Times { cpu, clock });
         self.scratch.clear();
         ended
