@@ -219,6 +219,16 @@ mod tests {
     }
 
     #[test]
+    fn adjacent_blocks_take_one_read() {
+        let disk = SimDisk::new(1);
+        let file = disk.open("/db".as_ref(), OpenMode::CreateNew).unwrap();
+        file.write_all_at(&vec![7; 1 << 20], 0).unwrap();
+        let (file, before) = (SnapshotFile::new(file, 0).unwrap(), disk.calls());
+        assert_eq!(file.bytes_at(3, 100_000).unwrap(), vec![7; 100_000]);
+        assert_eq!(disk.calls() - before, 1);
+    }
+
+    #[test]
     fn scattered_blocks_are_moved_only_without_space() {
         for (has_space, stride, shrinks) in [(true, 1, true), (true, 2, false), (false, 2, true)] {
             let file = SnapshotFile { has_space, ..file_of(&vec![7; 8 << 20]) };

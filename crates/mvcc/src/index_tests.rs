@@ -154,3 +154,18 @@ fn random_histories_agree_with_a_list_of_revisions() {
         history(seed, 6_000, 12_000);
     }
 }
+
+#[test]
+fn ascending_keys_fill_the_inner_nodes() {
+    let mut index = Index::new();
+    for main in 1..30_000_i64 {
+        index.put(&main.to_be_bytes(), Slot::new(Revision::new(main, 0), false).expect("in bounds"), None);
+    }
+    let Node::Inner(root) = &index.root else { panic!("the root is a leaf") };
+    let (_, finished) = root.children.split_last().expect("a child");
+    assert!(finished.len() > 1);
+    for child in finished {
+        let Node::Inner(inner) = &*child.node else { panic!("the tree has two levels") };
+        assert_eq!(inner.children.len(), FANOUT - 1);
+    }
+}

@@ -224,3 +224,24 @@ impl Footer {
 fn fixed(version: u32) -> usize {
     if version == 1 { FOOTER_FIXED_1 } else { FOOTER_FIXED }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{NewRecord, put_record};
+
+    #[test]
+    fn the_length_of_a_footer_is_known_before_it_is_written() {
+        let (mut builder, mut file) = (FooterBuilder::default(), vec![0; FILE_HEADER]);
+        for main in 1..100 {
+            let (rev, key, payload) = (Revision::new(main, 0), format!("key {main}").into(), "value".into());
+            let record = NewRecord { rev, tombstone: false, create: main, version: 1, lease: 0, key, payload };
+            let start = file.len();
+            let slot = put_record(&mut file, &record, 0);
+            builder.push_as(&Head::parse(&file[start..]).unwrap(), &file[start..], slot);
+        }
+        let expected = builder.len();
+        let (bytes, parts) = builder.finish(1, file.len() as u64);
+        assert_eq!(bytes.len() - parts.footer.directory_len, expected);
+    }
+}

@@ -101,6 +101,14 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_that_cannot_be_read_is_not_empty() {
+        let (disk, dir) = (dolmen_env::SimDisk::new(1), Path::new("/wal"));
+        assert_eq!(list(&disk, dir).unwrap(), []);
+        disk.inject(dolmen_env::Fault::Eio { after: 0 });
+        assert!(list(&disk, dir).is_err());
+    }
+
+    #[test]
     fn every_directory_has_a_parent() {
         for (dir, parent) in [("/m/wal", "/m"), ("m/wal", "m"), ("wal", "."), ("./wal", ".")] {
             assert_eq!(parent_of(Path::new(dir)), Path::new(parent), "{dir}");

@@ -140,6 +140,17 @@ fn the_oldest_authors_are_dropped_at_the_limit() {
 }
 
 #[test]
+fn copied_authors_are_taken_up_to_the_limit() {
+    let data = Bytes::from(vec![0; MAX_BYTES / 8 - BLOCK_OVERHEAD]);
+    let blocks: Vec<_> =
+        (1..=10).map(|block| AuthorBlock { first_revision: block * 100, data: data.clone() }).collect();
+    let mut member = Member::at(5000);
+    member.commit(|authors, _, ops| authors.prepend(5001, &blocks, ops));
+    let state = member.authors.0.read();
+    assert_eq!((state.first(), state.closed_bytes), (300, MAX_BYTES));
+}
+
+#[test]
 fn a_block_ends_at_its_first_invalid_byte() {
     for rest in [&b"\x02\x00"[..], b"\x01\x09b", b"\x01", MAGIC] {
         let block = Block::decode([b"\x00\x01a", rest].concat().into());

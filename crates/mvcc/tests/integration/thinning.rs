@@ -327,3 +327,23 @@ fn an_event_that_outlives_the_dropped_ones_stays_in_the_past() {
     let (keys, _) = state(&world.store.reader(), 4);
     assert_eq!(keys.get(kept.as_bytes()), Some(&2));
 }
+
+#[test]
+fn a_deleted_pod_is_routine_only_if_a_controller_owned_it() {
+    const OWNED: &[u8] = b"k8s\0\x12\x0f\x0a\x0d\x6a\x0b\x2a\x07apps/v1\x30\x01";
+    let mut world = World::new(1);
+    for (key, value) in [("/registry/pods/shop/owned", OWNED), ("/registry/pods/shop/bare", b"k8s\0")] {
+        let mut txn = world.store.begin();
+        txn.put(&key.into(), value, None);
+        txn.finish();
+        world.change(key, None);
+    }
+    for _ in 0..50 {
+        world.change("other", Some(1000));
+        world.commit();
+    }
+    world.compact();
+    let (mut routine, mut chosen) = (world.store.reader().thinning(world.store.revision(), 0).routine(), Vec::new());
+    while !routine.choose(&mut chosen).expect("readable") {}
+    assert_eq!(Vec::from_iter(chosen.iter().map(|record| record.rev.main)), [2, 3]);
+}

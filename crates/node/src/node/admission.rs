@@ -156,4 +156,14 @@ mod tests {
             assert_eq!(admitted, 40 * 25, "{tick_millis} ms");
         }
     }
+
+    #[test]
+    fn a_full_window_opens_only_after_enough_idle_ticks() {
+        let mut admission = Admission::default();
+        while admission.offer(Sender::default(), 1, 0, Mono(0)).is_some() {}
+        for expected in [None, None, Some(1)] {
+            admission.tick(1_000_000, 3, |_| false);
+            assert_eq!(admission.next(), expected);
+        }
+    }
 }

@@ -623,4 +623,17 @@ mod tests {
         let (entries, ids) = proposals.next_run(None, Sent::No);
         assert_eq!((entries.len(), ids.len()), (5, 5), "those who still wait");
     }
+
+    #[test]
+    fn no_more_callers_wait_than_the_limit() {
+        let mut proposals = Proposals::default();
+        for id in 0..MAX_PENDING as u64 {
+            assert!(proposals.has_capacity(Sender::default(), 0));
+            let (completion, proposal) =
+                (ReplyAddress { runtime: 0, slot: id }, Proposal::Normal { id, data: Bytes::new() });
+            let waiting = Waiting { completion, proposal, sent: Sent::No, admitted: None, since: Mono(0) };
+            proposals.waiting.insert(id, waiting);
+        }
+        assert!(!proposals.has_capacity(Sender::default(), 0));
+    }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use common::{TICK, found, id_of};
-use dolmen_env::{Memory, Mono, RealClock, SimDisk};
+use dolmen_env::{Fault, Memory, Mono, RealClock, SimDisk};
 use dolmen_node::{NoStreams, PeerAddress, PeerSender, RaftSink as _, driver};
 use dolmen_proto::raftpb::{Message, MessageType};
 use dolmen_types::MemberId;
@@ -52,4 +52,16 @@ fn an_idle_leader_returns_memory_although_others_answer_it() {
     assert_eq!(handle.status().leader, Some(id_of(1)));
     handle.stop(false);
     running.wait().expect("stops");
+}
+
+/// Only a member whose files were deleted keeps running, because its memory may hold the last copy.
+#[test]
+fn a_failed_disk_ends_the_node_without_a_search_for_its_files() {
+    let disk = Arc::new(SimDisk::new(0));
+    let options = common::options(found(1), dolmen_revlog::Options::default(), 4096);
+    let started = dolmen_node::start(disk.clone(), &options, common::config(1, 1), RealClock::mono()).expect("starts");
+    disk.inject(Fault::CrashAfter { calls: 0 });
+    let (streams, memory) = (Arc::new(NoStreams::default()), Memory::new(|| {}));
+    let running = driver::spawn(started, disk, Arc::new(Alone), streams, Vec::new(), memory).expect("starts");
+    running.wait_with(|| panic!("no file was missing")).expect_err("the disk has failed");
 }

@@ -10,9 +10,11 @@ use common::{TICK, found};
 use dolmen_bolt::BoltWriter;
 use dolmen_env::{Disk, DiskLock, Fault, Mono, OpenMode, PowerLoss, Rng, SimDisk};
 use dolmen_machine::InstallError;
+use dolmen_node::services::history_size::{Round, SizeCheck};
 use dolmen_node::wal_steps::append_all;
 use dolmen_node::{
-    Bootstrap, DiskSpace, Input, LogRetention, Node, ReceivedSnapshot, StartError, StartOptions, Started, StoreBuilder,
+    Bootstrap, DiskSpace, Handle, Input, LogRetention, Node, ReceivedSnapshot, StartError, StartOptions, Started,
+    StoreBuilder,
 };
 use dolmen_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
 use dolmen_proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
@@ -398,11 +400,9 @@ fn a_snapshot_mark_written_right_after_a_start_is_valid() {
     assert_eq!(marks.last().map(|mark| mark.index), Some(FOUNDED + 5));
 }
 
-/// Briefly copying a large file to the disk must not cost a whole day of history.
-#[test]
-fn a_disk_that_fills_up_costs_the_oldest_history_first() {
-    const MOST: u64 = 1 << 20;
-    let mut member = start_with_history(1, &SimDisk::new(1), MOST).expect("starts");
+/// A member with 200 compacted changes, whose history may take `limit` bytes.
+fn with_history(limit: u64) -> TestNode {
+    let mut member = start_with_history(1, &SimDisk::new(1), limit).expect("starts");
     let mut last = FOUNDED;
     for _ in 0..10 {
         member.turn(puts(1, TERM, (last, if last == FOUNDED { 1 } else { TERM }), 20, last + 20)).expect("a good disk");
@@ -412,6 +412,33 @@ fn a_disk_that_fills_up_costs_the_oldest_history_first() {
         member.turn(append(1, TERM, (last + 20, TERM), compaction, last + 21)).expect("a good disk");
         last += 21;
     }
+    member
+}
+
+#[test]
+fn a_history_above_its_limit_gets_a_few_seconds_to_be_compressed() {
+    let handle = Handle::new(with_history(1 << 20).node.shared().clone(), || Mono(0));
+    let size = handle.reader().sizes().history_bytes;
+    assert_eq!(SizeCheck::new(&handle, size, Mono(0)).step(&handle, Mono(0)), Some(true));
+    let mut check = SizeCheck::new(&handle, size - 1, Mono(0));
+    let fits = [0, 3000, 5000].map(|millis| check.step(&handle, Mono::from_millis(millis)));
+    assert_eq!(fits, [None, None, Some(false)]);
+}
+
+#[test]
+fn a_round_of_thinning_counts_what_it_has_freed() {
+    let handle = Handle::new(with_history(1 << 20).node.shared().clone(), || Mono(0));
+    let mut round = Round::new(&handle, 1000, None);
+    assert_eq!(round.thinned_bytes(), 0);
+    [100, 20].into_iter().for_each(|bytes| round.note_freed(&handle, bytes));
+    assert_eq!(round.thinned_bytes(), 120);
+}
+
+/// Briefly copying a large file to the disk must not cost a whole day of history.
+#[test]
+fn a_disk_that_fills_up_costs_the_oldest_history_first() {
+    const MOST: u64 = 1 << 20;
+    let mut member = with_history(MOST);
     let past = |member: &TestNode| {
         let sizes = member.node.machine().store().reader().sizes();
         (sizes.history_bytes, sizes.history_floor, sizes.history_dropped)

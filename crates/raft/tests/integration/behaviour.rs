@@ -540,6 +540,9 @@ fn step_local_accepts_only_storage_responses() {
         assert_eq!(node.step_local(message(kind, 1, 1, TERM)), Err(Error::LocalMessage));
     }
     assert_eq!(node.step_local(message(MsgAppResp, 2, 1, TERM)), Err(Error::LocalMessage));
+    for (from, term) in [(2, TERM), (LOCAL_APPEND_THREAD, TERM + 1)] {
+        assert_eq!(node.step_local(message(MsgStorageAppendResp, from, 1, term)), Err(Error::LocalMessage));
+    }
     let never = [
         Message { entries: vec![entry(99, 1)], ..message(MsgStorageApplyResp, LOCAL_APPLY_THREAD, 1, 0) },
         Message { index: 99, ..message(MsgAppResp, 1, 1, TERM) },

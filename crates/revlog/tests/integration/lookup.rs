@@ -113,3 +113,13 @@ fn a_lookup_skips_other_keys_in_the_growing_segment() {
         assert!(found == expected && steps < 2_500, "{found} records in {steps} steps");
     }
 }
+
+/// A caller yields between two steps, so work that finds nothing must count too.
+#[test]
+fn a_search_for_deletions_takes_a_step_for_each_put_in_the_growing_segment() {
+    let mut log = Log::open(Arc::new(SimDisk::new(1)), &dir(), Options::default()).unwrap().0;
+    log.append(batch(1, (1..=2_000).map(|main| put(main, 0, "rare", b"value")).collect()));
+    let steps: Vec<_> = log.reader().view().records_of(&rare(), 0, i64::MAX).tombstones().collect();
+    assert!(steps.iter().all(|step| matches!(step, Ok(None))));
+    assert!(steps.len() >= 2_000, "{} steps", steps.len());
+}

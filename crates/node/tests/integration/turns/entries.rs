@@ -404,3 +404,32 @@ fn a_watcher_gets_every_event_of_a_deletion_that_takes_several_turns() {
     group.wait(1);
     assert_eq!(outbox.drain(100).frames.iter().map(|frame| frame.events).sum::<u32>(), 5);
 }
+
+#[test]
+fn a_log_is_truncated_after_its_configured_size_and_sooner_on_a_full_disk() {
+    use dolmen_node::LogRetention::{Configured, ForFollowers};
+
+    for (retention, puts) in [(Configured, 16), (ForFollowers, 1)] {
+        let (mut group, leader, _) = super::slow_disks::settled(&|config| config.log_bytes = 160_000);
+        group.members[&leader].node.shared().set_log_retention(retention);
+        group.wait(1);
+        let before = group.handle(leader).marked();
+        for _ in 0..puts {
+            assert_eq!(group.handle(leader).marked(), before, "{retention:?}");
+            group.put(leader, "k", &"v".repeat(10_000));
+            group.wait(1);
+        }
+        assert!(group.handle(leader).marked() > before, "{retention:?}");
+    }
+}
+
+/// The segments before the mark are deleted next, and a start needs one or the other.
+#[test]
+fn the_mark_that_releases_the_log_is_synced() {
+    let (mut group, leader, _) = super::slow_disks::settled(&|_| {});
+    group.hang(leader);
+    group.members[&leader].node.shared().set_log_retention(dolmen_node::LogRetention::ForFollowers);
+    group.tick(&[1, 2, 3]);
+    let releasing: Vec<_> = group.hanging[&leader].iter().filter(|job| job.release.is_some()).collect();
+    assert!(matches!(releasing[..], [job] if job.snapshot.is_some() && job.must_sync));
+}

@@ -426,3 +426,13 @@ fn a_write_that_times_out_across_an_election_says_so() {
     group.wait(REQUEST_TIMEOUT);
     assert!(matches!(group.replies.get(&put), Some(Reply::Applied(Err(RequestError::TimeoutLeaderFailure)))));
 }
+
+#[test]
+fn a_write_that_times_out_under_one_leader_blames_no_election() {
+    let (mut group, _, [at, _]) = super::slow_disks::settled(&|_| {});
+    group.lose = Box::new(|message| message.r#type == MessageType::MsgProp as i32);
+    let put = group.put(at, "k", "v");
+    group.wait(REQUEST_TIMEOUT);
+    let Some(Reply::Applied(Err(error))) = group.replies.get(&put) else { panic!("an error") };
+    assert!(matches!(error, RequestError::Timeout | RequestError::TimeoutConnectionLost), "{error:?}");
+}

@@ -147,3 +147,31 @@ fn an_intact_log_is_not_accepted_as_incomplete() {
     assert!(!accept_incomplete_log(&group.disks[&1], &layout).unwrap());
     assert!(!has_accepted_incomplete_log(&group.disks[&1], &layout).unwrap());
 }
+
+#[test]
+fn other_threads_see_the_agreement_and_only_a_split_ends() {
+    use dolmen_node::Agreement::{Agrees, Outvoted, Split, Superseded};
+
+    let handle = Group::new().handle(1);
+    assert_eq!(handle.agreement(), Agrees);
+    let steps = [(Split, Split), (Agrees, Agrees), (Outvoted, Outvoted), (Agrees, Outvoted), (Superseded, Superseded)];
+    for (found, expected) in steps {
+        handle.set_agreement(found);
+        assert_eq!(handle.agreement(), expected);
+    }
+}
+
+/// After a restart, it would take itself for a new member that the others already know.
+#[test]
+fn a_founder_whose_log_has_only_the_first_term_does_not_serve() {
+    let mut group = Group::new();
+    all_are_dolmens(&mut group);
+    group.settle();
+    group.hang(3);
+    group.elect(&[1, 2]);
+    group.wait(3);
+    assert!(group.handle(3).status().leader.is_some() && !group.handle(3).is_published());
+    group.recover(3);
+    group.wait(1);
+    assert!(group.handle(3).is_published());
+}

@@ -403,3 +403,16 @@ fn a_follower_that_is_served_from_the_log_on_disk_keeps_up() {
         assert_eq!(group.handle(leader).keeps_up_with_leader(id_of(away)), on_disk > 0);
     }
 }
+
+#[test]
+fn other_threads_see_what_waits_for_a_store_that_hangs() {
+    let (mut group, leader, [sick, _]) = settled(&|_| {});
+    group.hanging_stores.insert(sick, Vec::new());
+    // The store has taken the first value, so only the second one waits.
+    for _ in 0..2 {
+        group.put(leader, "k", &"v".repeat(10_000));
+        group.wait(1);
+    }
+    assert_eq!(group.handle(leader).store_backlog(), 0);
+    assert!(group.handle(sick).store_backlog() >= 10_000);
+}
