@@ -224,6 +224,7 @@ impl World {
         let Some(running) = &mut self.members[node].running else { return Ok(()) };
         if let Some(input) = running.history.finish() {
             self.input(node, input);
+            self.wait_for_scan();
         }
         Ok(())
     }

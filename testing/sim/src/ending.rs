@@ -118,6 +118,15 @@ impl World {
         }
     }
 
+    /// A watcher gets no events while its member scans revisions that have none for it. The time for that is limited to one
+    /// pass for each watcher, so scans that never advance still fail.
+    pub(crate) fn wait_for_scan(&mut self) {
+        if self.phase == Phase::Settle && self.late_scans < self.watchers.len() as i64 * self.model.revision() {
+            self.late_scans += 1;
+            self.wait_for_watcher();
+        }
+    }
+
     fn unsettled(&self) -> Option<String> {
         if self.phase == Phase::Fence {
             return self.unfenced();

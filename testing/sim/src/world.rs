@@ -255,6 +255,8 @@ pub(crate) struct World {
     pub healed: u64,
     /// When the current phase must be complete.
     pub deadline: u64,
+    /// How many scans of the history have ended while everything had to settle.
+    pub late_scans: i64,
     /// Why members must be fenced.
     pub cause: Option<Cause>,
     /// In the world of a rescued member: that member.
@@ -312,6 +314,7 @@ impl World {
             quiet_since: 0,
             healed: 0,
             deadline: u64::MAX,
+            late_scans: 0,
             cause: None,
             survivor: None,
             jump: None,
