@@ -1,6 +1,8 @@
 //! The decisions that need a node: a founder of three members, which follows a leader that the test plays.
 
-use std::path::Path;
+#[path = "../../node/tests/integration/common/mod.rs"]
+mod common;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,18 +11,14 @@ use dolmen_fence::agreement::Outcome;
 use dolmen_fence::key_hashes::{Action, Answer, Comparison, Input};
 use dolmen_fence::timeline::may_found;
 use dolmen_mvcc::HashKv;
-use dolmen_node::{Bootstrap, Config, Handle, Layout, Member, StartOptions, Started};
+use dolmen_node::{Handle, Started};
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use dolmen_proto::raftpb::{Entry, Message, MessageType};
-use dolmen_types::MemberId;
 use prost::Message as _;
 
+const FOUNDERS: u64 = 3;
 const TERM: u64 = 2;
 const HOUR: Duration = Duration::from_secs(3600);
-
-fn ids(members: &[u64]) -> Vec<MemberId> {
-    members.iter().copied().filter_map(MemberId::new).collect()
-}
 
 struct Follower {
     started: Started,
@@ -31,45 +29,11 @@ struct Follower {
 
 impl Follower {
     fn new() -> Self {
-        let founders = ids(&[1, 2, 3]);
-        let members = founders.iter().map(|id| Member::new(*id, vec![format!("http://n{id}:2380")])).collect();
-        let options = StartOptions {
-            layout: Layout::new(Path::new("/data"), None),
-            bootstrap: Bootstrap::New { members },
-            machine: dolmen_machine::Config::default(),
-            wal: dolmen_wal::WalOptions { segment_bytes: 1 << 16 },
-            is_unsynced: false,
-        };
-        let config = Config {
-            member_id: founders[0],
-            cluster_id: dolmen_node::cluster_id(&founders),
-            name: "n1".into(),
-            client_urls: Vec::new(),
-            tick_nanos: 10_000_000,
-            election_ticks: 10,
-            pre_vote: true,
-            snapshot_count: 1000,
-            catch_up_entries: 100,
-            snapshot_beyond: false,
-            role: dolmen_node::Role::Member,
-            leader_priority: 0,
-            log_bytes: dolmen_node::LOG_BYTES,
-            log_disk_bytes: dolmen_node::LOG_DISK_BYTES,
-            max_request_bytes: 1 << 20,
-            slow_apply_nanos: Config::SLOW_APPLY_NANOS,
-            progress_notify_nanos: 1 << 40,
-            apply_bytes_per_turn: Config::APPLY_BYTES_PER_TURN,
-            store_backlog_bytes: Config::STORE_BACKLOG_BYTES,
-            wal_jobs: Config::WAL_JOBS,
-            watch_near_revisions: Config::WATCH_NEAR_REVISIONS,
-            watch_slice_bytes: Config::WATCH_SLICE_BYTES,
-            priority_request: false,
-            seed: 1,
-            incarnation: 1,
-        };
+        let options = common::options(common::found(FOUNDERS), dolmen_revlog::Options::default(), 1 << 16);
+        let config = common::config(1, FOUNDERS);
         let started = dolmen_node::start(Arc::new(SimDisk::new(1)), &options, config, Mono(0)).unwrap();
         let handle = Handle::new(started.node.shared().clone(), || Mono(0));
-        let mut follower = Self { started, handle, last: (founders.len() as u64, 1) };
+        let mut follower = Self { started, handle, last: (FOUNDERS, 1) };
         follower.apply(Vec::new());
         follower
     }
@@ -118,7 +82,7 @@ impl Follower {
                     assert!(asked.len() < 10, "the round does not end");
                     let own = hash_at(revision);
                     let answer = Answer::Hash(HashKv { hash: own.hash.wrapping_add(difference), ..own });
-                    Input::Answers(ids(&[2, 3]).into_iter().map(|id| (id, answer)).collect())
+                    Input::Answers([2, 3].map(|id| (common::id_of(id), answer)).into())
                 }
                 Action::Done(outcome) => return (asked, outcome),
             };
@@ -138,7 +102,7 @@ fn members_that_agree_compare_again_only_after_a_write() {
 
 #[test]
 fn a_difference_is_checked_at_the_newest_revisions_only_in_a_store_without_keys() {
-    let (mut follower, outvoted) = (Follower::new(), Some(Outcome::Outvoted(ids(&[2, 3]))));
+    let (mut follower, outvoted) = (Follower::new(), Some(Outcome::Outvoted([2, 3].map(common::id_of).into())));
     assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![1, 0], outvoted.clone()));
     follower.put();
     assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![2], outvoted));

@@ -191,7 +191,11 @@ mod tests {
     use super::*;
 
     fn file_of(bytes: &[u8]) -> SnapshotFile {
-        let file = SimDisk::new(1).open("/db".as_ref(), OpenMode::CreateNew).unwrap();
+        file_on(&SimDisk::new(1), bytes)
+    }
+
+    fn file_on(disk: &SimDisk, bytes: &[u8]) -> SnapshotFile {
+        let file = disk.open("/db".as_ref(), OpenMode::CreateNew).unwrap();
         file.write_all_at(bytes, 0).unwrap();
         SnapshotFile::new(file, 0).unwrap()
     }
@@ -221,9 +225,8 @@ mod tests {
     #[test]
     fn adjacent_blocks_take_one_read() {
         let disk = SimDisk::new(1);
-        let file = disk.open("/db".as_ref(), OpenMode::CreateNew).unwrap();
-        file.write_all_at(&vec![7; 1 << 20], 0).unwrap();
-        let (file, before) = (SnapshotFile::new(file, 0).unwrap(), disk.calls());
+        let file = file_on(&disk, &vec![7; 1 << 20]);
+        let before = disk.calls();
         assert_eq!(file.bytes_at(3, 100_000).unwrap(), vec![7; 100_000]);
         assert_eq!(disk.calls() - before, 1);
     }

@@ -303,13 +303,8 @@ fn a_past_state_counts_its_keys() {
     }
 }
 
-#[test]
-fn an_event_that_outlives_the_dropped_ones_stays_in_the_past() {
-    let (dropped, kept) = ("/registry/events/shop/dropped", "/registry/events/shop/kept");
-    let mut world = World::new(1);
-    for (key, len) in [(kept, Some(10)), (dropped, Some(10)), ("other", Some(10)), (dropped, None)] {
-        world.change(key, len);
-    }
+/// Moves all changes so far into the history, and returns the records of its routine objects.
+fn age_and_choose_routine(world: &mut World) -> Vec<dolmen_revlog::Thinned> {
     for _ in 0..50 {
         world.change("other", Some(1000));
         world.commit();
@@ -317,7 +312,17 @@ fn an_event_that_outlives_the_dropped_ones_stays_in_the_past() {
     world.compact();
     let (mut routine, mut chosen) = (world.store.reader().thinning(world.store.revision(), 0).routine(), Vec::new());
     while !routine.choose(&mut chosen).expect("readable") {}
-    drop(routine);
+    chosen
+}
+
+#[test]
+fn an_event_that_outlives_the_dropped_ones_stays_in_the_past() {
+    let (dropped, kept) = ("/registry/events/shop/dropped", "/registry/events/shop/kept");
+    let mut world = World::new(1);
+    for (key, len) in [(kept, Some(10)), (dropped, Some(10)), ("other", Some(10)), (dropped, None)] {
+        world.change(key, len);
+    }
+    let chosen = age_and_choose_routine(&mut world);
     world.store.log().drop_routine_history(&chosen);
     world.commit();
     assert!(world.store.log_ref().routine_to() > 4);
@@ -338,12 +343,6 @@ fn a_deleted_pod_is_routine_only_if_a_controller_owned_it() {
         txn.finish();
         world.change(key, None);
     }
-    for _ in 0..50 {
-        world.change("other", Some(1000));
-        world.commit();
-    }
-    world.compact();
-    let (mut routine, mut chosen) = (world.store.reader().thinning(world.store.revision(), 0).routine(), Vec::new());
-    while !routine.choose(&mut chosen).expect("readable") {}
+    let chosen = age_and_choose_routine(&mut world);
     assert_eq!(Vec::from_iter(chosen.iter().map(|record| record.rev.main)), [2, 3]);
 }
