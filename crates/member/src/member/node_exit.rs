@@ -35,6 +35,8 @@ pub fn watch(
             let error = failure.to_string();
             tracing::error!(error, "a disk failed; nothing is retried, check the disk before starting again");
         }
+        // The receiver may start the member again, which needs the locks that `files` has renewed.
+        drop(files);
         let _process_ends = sender.send(outcome);
     })?;
     Ok(receiver)

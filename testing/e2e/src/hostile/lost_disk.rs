@@ -4,6 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use dolmen_harness::process::Process;
+
 use super::disk::{VALUES, Watch, compact, has_keys, lead, probe, put};
 use super::{Scenario, World};
 use crate::go::GoBinary;
@@ -110,6 +112,8 @@ fn moved(world: &World) -> Result<String> {
         .map(drop)
     })?;
     probe(world, &at, "/readyz", 200)?;
+    // Only root may trace a process that is not its child.
+    let _tracer = runner::is_root().then(|| delay_waiting_thread(&cluster, &dir)).transpose()?;
 
     let segment = shell(&dir, &format!("ls {}/*.wal", cluster.log_dir(0).display()))?;
     for (count, path) in ["m0", "m0/member/store", "m0/member/store/MANIFEST", segment.trim()].into_iter().enumerate() {
@@ -132,6 +136,18 @@ fn moved(world: &World) -> Result<String> {
         return Err(format!("it has not resumed in order: {conditions}"));
     }
     Ok("it served again each time".to_owned())
+}
+
+/// Holds up the thread that reports the node's end, just after it has done so. The next start must not need what that
+/// thread still owns.
+fn delay_waiting_thread(cluster: &Cluster, dir: &Path) -> Result<Process> {
+    let process = cluster.id(0).ok_or("the member does not run")?;
+    let thread = shell(dir, &format!("cd /proc/{process}/task; dirname $(grep -lsx wait */comm)"))?;
+    let mut strace = Command::new("strace");
+    strace.args(["--output=/dev/null", "--inject=write:delay_exit=1s", "--attach", thread.trim()]);
+    let mut tracer = Process::spawn(&mut strace, &dir.join("strace.log"))?;
+    tracer.wait_for_log(THRESHOLD, "attached")?;
+    Ok(tracer)
 }
 
 fn replaced(world: &World) -> Result<String> {
