@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use super::disk::{CANNOT_MOUNT, Small, THRESHOLD, VALUES, compact, has_keys, probe, put, wait_for_condition};
 use super::{Scenario, World};
 use crate::member::{self, Cluster};
@@ -138,7 +140,11 @@ fn reserve(world: &World) -> Result<String> {
         compact(world, &at)?;
     }
 
-    small.allocate_all()?;
+    // Paused, because root would also take what the member frees of its ballast while the disk fills.
+    let process = cluster.id(0).filter(|id| run::signal(*id, Signal::STOP)).ok_or("the member does not run")?;
+    let filled = small.allocate_all();
+    run::signal(process, Signal::CONT);
+    filled?;
     let acknowledged = (0..4 * VALUES).take_while(|key| put(world, &at, &format!("k{key}")).is_ok()).count();
     if acknowledged < 80 {
         return Err(format!("it took only {acknowledged} puts: {}", cluster.said(0)));
