@@ -5,7 +5,7 @@ etcd:
   local:
     # kubeadm appends /etcd.
     imageRepository: localhost/dolmen
-    imageTag: 3.7.3-dolmen.0.6.0
+    imageTag: 3.7.3-dolmen.0.7.0
     # extraArgs:
     #   # Backups. This is the only directory of the node, beside the data, that the pod can read.
     #   - name: backup-repo

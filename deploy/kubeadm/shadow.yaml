@@ -14,7 +14,7 @@ spec:
   terminationGracePeriodSeconds: 1800
   containers:
     - name: shadow
-      image: localhost/dolmen/etcd:3.7.3-dolmen.0.6.0
+      image: localhost/dolmen/etcd:3.7.3-dolmen.0.7.0
       command:
         - dolmen
         - shadow

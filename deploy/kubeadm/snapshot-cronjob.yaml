@@ -24,7 +24,7 @@ spec:
               effect: NoSchedule
           containers:
             - name: snapshot
-              image: localhost/dolmen/etcd:3.7.3-dolmen.0.6.0-shell
+              image: localhost/dolmen/etcd:3.7.3-dolmen.0.7.0-shell
               command: [bash, -euo, pipefail, -c]
               args:
                 - |

@@ -192,7 +192,7 @@ spec:
                     app.kubernetes.io/component: etcd
       containers:
         - name: etcd
-          image: "localhost/dolmen/etcd:3.7.3-dolmen.0.6.0"
+          image: "localhost/dolmen/etcd:3.7.3-dolmen.0.7.0"
           imagePullPolicy: IfNotPresent
           command: [/usr/local/bin/etcd]
           args:

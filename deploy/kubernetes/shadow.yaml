@@ -35,7 +35,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: shadow
-          image: localhost/dolmen/etcd:3.7.3-dolmen.0.6.0
+          image: localhost/dolmen/etcd:3.7.3-dolmen.0.7.0
           command:
             - dolmen
             - shadow
