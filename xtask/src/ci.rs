@@ -165,9 +165,9 @@ pub const STAGES: &[Stage] = &[
     },
     Stage {
         name: "vet",
-        what: "lint Go files, except the modules that import Kubernetes",
+        what: "lint Go files, except the modules that import Kubernetes, Cilium, Vitess or Dapr",
         needs: &[Need::Go],
-        run: || lint::go(&lint::KUBERNETES_MODULES),
+        run: || lint::go(&lint::LARGE_MODULES),
     },
     Stage {
         name: "scenarios",

@@ -11,8 +11,14 @@ use crate::{plan, tidy};
 const UNLINTED: &str = include_str!("../unlinted.txt");
 
 /// `go vet` takes minutes to compile the dependencies of these modules, which only `nightly` runs.
-pub const KUBERNETES_MODULES: [&str; 3] =
-    ["testing/interop/kubernetes", "testing/interop/storage", "tools/kubernetes-types"];
+pub const LARGE_MODULES: [&str; 6] = [
+    "testing/interop/cilium",
+    "testing/interop/dapr",
+    "testing/interop/kubernetes",
+    "testing/interop/storage",
+    "testing/interop/vitess",
+    "tools/kubernetes-types",
+];
 
 fn is_exempt(path: &Path) -> bool {
     UNLINTED.lines().any(|line| path == Path::new(line))

@@ -232,6 +232,12 @@ pub const STAGES: &[Stage] = &[
         run: || e2e(&["kubernetes-storage"]),
     },
     Stage {
+        name: "dependents",
+        what: "the tests of Cilium, Vitess and Dapr, with etcd 3.6 as the control",
+        needs: SERVER_AND_GO,
+        run: || e2e(&["dependents"]),
+    },
+    Stage {
         name: "undo-model",
         what: "the model test of undo with 20,000 seeds",
         needs: &[],

@@ -11,6 +11,7 @@ mod age;
 mod buckets;
 mod controllers;
 mod crash_points;
+mod dependents;
 mod doctor;
 mod etcd_suites;
 mod first_cluster;
@@ -74,6 +75,7 @@ fn tests() -> Vec<Test> {
     tests.extend(age::tests());
     tests.extend(controllers::tests());
     tests.extend(crash_points::tests());
+    tests.extend(dependents::tests());
     tests.extend(doctor::tests());
     tests.extend(etcd_suites::tests());
     tests.extend(hostile::tests());
