@@ -24,8 +24,6 @@ pub trait ReadView {
     fn range(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeResult, RangeError>;
     /// Prepares the same read, to be done after the transaction.
     fn read_later(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeSlices, RangeError>;
-    /// The lease of an existing key. `nonblocking`: see [`RangeOptions::nonblocking`].
-    fn lease(&self, key: &Bytes, nonblocking: bool) -> ReadResult<i64>;
     /// The current revision, without changes of an open transaction.
     fn revision(&self) -> i64;
     /// The lowest readable revision; `None` if there has never been a compaction.
@@ -38,9 +36,6 @@ impl ReadView for ReadTxn {
     }
     fn read_later(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeSlices, RangeError> {
         Ok(RangeSlices::new(range, options))
-    }
-    fn lease(&self, key: &Bytes, nonblocking: bool) -> ReadResult<i64> {
-        Ok(previous(self, key, nonblocking)?.map_or(0, |kv| kv.lease))
     }
     fn revision(&self) -> i64 {
         ReadTxn::revision(self)
@@ -56,10 +51,6 @@ impl ReadView for Txn<'_> {
     }
     fn read_later(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeSlices, RangeError> {
         Txn::read_later(self, range, options)
-    }
-    fn lease(&self, key: &Bytes, _: bool) -> ReadResult<i64> {
-        // This is known without the record, which may be damaged.
-        Ok(Txn::lease(self, key).map_or(0, LeaseId::get))
     }
     fn revision(&self) -> i64 {
         Txn::base_revision(self)
@@ -462,10 +453,7 @@ fn compare_some(
         let mut last = Bytes::new();
         for payload in &result.kvs {
             budget.spend(payload.len());
-            let mut kv = decode(payload);
-            if compare.target == CompareTarget::Lease as i32 {
-                kv.lease = view.lease(&kv.key, nonblocking)?;
-            }
+            let kv = decode(payload);
             if !key_satisfies(compare, &kv) {
                 return Ok(CompareOutcome::No);
             }
@@ -746,9 +734,6 @@ mod tests {
         }
         fn read_later(&self, range: &KeyRange, options: &RangeOptions) -> Result<RangeSlices, RangeError> {
             Ok(RangeSlices::new(range, options))
-        }
-        fn lease(&self, _: &Bytes, _: bool) -> ReadResult<i64> {
-            Ok(0)
         }
         fn revision(&self) -> i64 {
             1

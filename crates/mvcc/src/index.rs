@@ -23,7 +23,7 @@ use bytes::Bytes;
 use dolmen_types::{LeaseId, Revision};
 
 use crate::keys::{GROWTH, KeyAt, Keys, grow};
-use crate::leases::Leases;
+use crate::leases::{EarlierLeases, Leases};
 use crate::state::{Compacted, Found, Slot, State};
 use crate::store::Head;
 
@@ -39,6 +39,7 @@ const LEAF_BYTES: usize = 16 << 10;
 pub struct Index {
     root: Node,
     totals: Totals,
+    earlier_leases: EarlierLeases,
 }
 
 /// Summary of a tree. See the module documentation for `live`, `dirty` and `newest`.
@@ -72,7 +73,6 @@ impl Default for Node {
 struct Leaf {
     keys: Keys,
     states: Vec<State>,
-    /// The leases of existing keys.
     leases: Leases,
 }
 
@@ -99,6 +99,11 @@ impl Leaf {
             totals.newest = totals.newest.max(state.last().main());
         }
         totals
+    }
+
+    /// The lease of a key that exists.
+    fn current_lease(&self, at: usize) -> Option<LeaseId> {
+        self.leases.get(at).filter(|_| self.states[at].live())
     }
 
     fn full(&self) -> bool {
@@ -220,20 +225,21 @@ impl Node {
         }
     }
 
-    /// Visits the states from `low` to `high` (exclusive; `None` for no limit) with their keys.
+    /// Visits the states from `low` to `high` (exclusive; `None` for no limit) with their keys, and the leases of their
+    /// newest puts.
     fn visit(
         &self,
         low: Option<&[u8]>,
         high: Option<&[u8]>,
         skip: &impl Fn(&Totals) -> bool,
-        visit: &mut impl FnMut(KeyAt<'_>, &State) -> ControlFlow<()>,
+        visit: &mut impl FnMut(KeyAt<'_>, &State, Option<LeaseId>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self {
             Self::Leaf(leaf) => {
                 let from = low.map_or(0, |low| leaf.keys.below(low));
                 let to = high.map_or(leaf.keys.len(), |high| leaf.keys.below(high));
                 for at in from..to {
-                    visit(leaf.keys.at(at), &leaf.states[at])?;
+                    visit(leaf.keys.at(at), &leaf.states[at], leaf.leases.get(at))?;
                 }
             }
             Self::Inner(inner) => {
@@ -331,7 +337,6 @@ impl Node {
                         break;
                     };
                     leaf.states[at].tombstone(slot);
-                    leaf.leases.set(at, None, leaf.states.len());
                 }
                 *totals = leaf.totals();
             }
@@ -373,7 +378,6 @@ impl Node {
                     totals.dirty += u64::from(!state.dirty());
                     totals.newest = totals.newest.max(slot.main());
                     state.tombstone(slot);
-                    leaf.leases.set(at, None, leaf.states.len());
                 }
             }
             Self::Inner(inner) => {
@@ -401,7 +405,7 @@ impl Node {
     fn attached(&self, all: &mut Vec<(LeaseId, Bytes)>) {
         match self {
             Self::Leaf(leaf) => {
-                let leased = (0..leaf.keys.len()).filter_map(|at| Some((leaf.leases.get(at)?, at)));
+                let leased = (0..leaf.keys.len()).filter_map(|at| Some((leaf.current_lease(at)?, at)));
                 all.extend(leased.map(|(lease, at)| (lease, leaf.keys.get(at).into())));
             }
             Self::Inner(inner) => inner.children.iter().for_each(|child| child.node.attached(all)),
@@ -612,7 +616,7 @@ impl Index {
 
     /// Approximate memory use in bytes, without the allocator's overhead.
     pub fn heap_bytes(&self) -> usize {
-        self.root.heap_bytes()
+        self.root.heap_bytes() + self.earlier_leases.heap_bytes()
     }
 
     fn edit<R>(&mut self, key: &[u8], edit: impl FnOnce(&mut Option<State>, &mut Option<LeaseId>) -> R) -> R {
@@ -650,20 +654,22 @@ impl Index {
         slot: Slot,
         lease: Option<LeaseId>,
     ) -> (Found, Option<Found>, Option<LeaseId>) {
-        self.edit(key, |state, place| {
-            let prev_lease = std::mem::replace(place, lease);
+        let (found, before, last_put, last_lease) = self.edit(key, |state, place| {
+            let last_lease = std::mem::replace(place, lease);
             match state {
                 Some(state) => {
-                    let before = state.now();
-                    (state.put(slot), before, prev_lease)
+                    let (before, last_put) = (state.now(), state.last_put());
+                    (state.put(slot), before, last_put, last_lease)
                 }
                 None => {
                     let found = Found { modified: slot.rev(), create: slot.main(), version: 1 };
                     *state = Some(State::first(slot, found.create, 1));
-                    (found, None, prev_lease)
+                    (found, None, None, None)
                 }
             }
-        })
+        });
+        self.earlier_leases.insert(last_put, last_lease);
+        (found, before, before.and(last_lease))
     }
 
     /// Adds a record read from a log that was compacted at `compact` (0 if never), in revision order. Revisions superseded
@@ -671,20 +677,27 @@ impl Index {
     /// the key already has this revision or a later one.
     pub(crate) fn replay(&mut self, head: &Head, slot: Slot, compact: i64, dead: &mut Vec<Revision>) -> bool {
         let Head { create, version, .. } = *head;
-        self.edit(&head.key, |place, lease| {
+        let (known_dead, mut last_lease, mut last_put) = (dead.len(), None, None);
+        let is_added = self.edit(&head.key, |place, lease| {
+            last_put = place.as_ref().and_then(State::last_put);
             match place {
                 Some(state) if state.last().rev() >= slot.rev() => return false,
                 Some(state) => state.replay(slot, create, version),
                 None => *place = Some(State::first(slot, create, version)),
             }
-            *lease = head.lease.filter(|_| !slot.tombstone());
+            if !slot.tombstone() {
+                last_lease = std::mem::replace(lease, head.lease);
+            }
             if slot.main() <= compact
                 && place.as_mut().is_some_and(|state| state.compact(compact, usize::MAX, dead) == Compacted::Removed)
             {
                 *place = None;
             }
             true
-        })
+        });
+        self.earlier_leases.insert(last_put, last_lease);
+        self.earlier_leases.remove(&dead[known_dead..]);
+        is_added
     }
 
     fn find(&self, key: &[u8]) -> Option<(&Leaf, usize)> {
@@ -703,6 +716,19 @@ impl Index {
         leaf.states[place].at(at)
     }
 
+    /// Like [`Index::get`], with the lease that the key had then.
+    pub(crate) fn get_with_lease(&self, key: &[u8], at: Revision) -> Option<(Found, Option<LeaseId>)> {
+        let (leaf, place) = self.find(key)?;
+        self.with_lease(&leaf.states[place], leaf.leases.get(place), at)
+    }
+
+    /// A key's state and lease as of `at`. `last_lease`: that of its newest put.
+    fn with_lease(&self, state: &State, last_lease: Option<LeaseId>, at: Revision) -> Option<(Found, Option<LeaseId>)> {
+        let found = state.at(at)?;
+        let is_newest = state.last_put() == Some(found.modified);
+        Some((found, if is_newest { last_lease } else { self.earlier_leases.get(found.modified) }))
+    }
+
     /// The first change of a key after `rev`.
     pub(crate) fn after(&self, key: &[u8], rev: Revision) -> Option<Revision> {
         let (leaf, place) = self.find(key)?;
@@ -712,7 +738,7 @@ impl Index {
     /// The current lease of a key.
     pub(crate) fn lease(&self, key: &[u8]) -> Option<LeaseId> {
         let (leaf, place) = self.find(key)?;
-        leaf.leases.get(place)
+        leaf.current_lease(place)
     }
 
     /// All keys that have a lease, in order.
@@ -737,6 +763,20 @@ impl Index {
         })
     }
 
+    /// Like [`Index::range`], with the lease that each key had then.
+    pub(crate) fn range_with_leases(
+        &self,
+        low: &[u8],
+        high: Option<&[u8]>,
+        at: Revision,
+        mut visit: impl FnMut(KeyAt<'_>, Found, Option<LeaseId>) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        self.visit_range(low, high, at, |key, state, last_lease| match self.with_lease(state, last_lease, at) {
+            Some((found, lease)) => visit(key, found, lease),
+            None => ControlFlow::Continue(()),
+        })
+    }
+
     /// Like [`Index::range`], but also visits the keys that did not exist as of `at`, unless their whole subtree can be
     /// skipped. So `visit` sees all the work.
     pub(crate) fn range_with_deleted(
@@ -746,11 +786,21 @@ impl Index {
         at: Revision,
         mut visit: impl FnMut(KeyAt<'_>, Option<Found>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
+        self.visit_range(low, high, at, |key, state, _| visit(key, state.at(at)))
+    }
+
+    fn visit_range(
+        &self,
+        low: &[u8],
+        high: Option<&[u8]>,
+        at: Revision,
+        mut visit: impl FnMut(KeyAt<'_>, &State, Option<LeaseId>) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
         if high.is_some_and(|high| high <= low) {
             return ControlFlow::Continue(());
         }
         let skip = |totals: &Totals| totals.live == 0 && totals.is_unchanged_since(at);
-        self.root.visit(Some(low), high, &skip, &mut |key, state| visit(key, state.at(at)))
+        self.root.visit(Some(low), high, &skip, &mut visit)
     }
 
     /// Visits the newest revision at or below `at` of every key that has one, including tombstones, in key order from `low`
@@ -761,7 +811,7 @@ impl Index {
         at: i64,
         mut visit: impl FnMut(KeyAt<'_>, Slot) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        self.root.visit(Some(low), None, &|_| false, &mut |key, state| match state.last_at(at) {
+        self.root.visit(Some(low), None, &|_| false, &mut |key, state, _| match state.last_at(at) {
             Some(slot) => visit(key, slot),
             None => ControlFlow::Continue(()),
         })
@@ -772,7 +822,7 @@ impl Index {
     pub(crate) fn key_of(&self, rev: Revision, low: &[u8], mut budget: usize) -> Result<Vec<u8>, Option<Vec<u8>>> {
         let mut found = Err(None);
         let skip = |totals: &Totals| totals.newest < rev.main;
-        let _ = self.root.visit(Some(low), None, &skip, &mut |key, state| {
+        let _ = self.root.visit(Some(low), None, &skip, &mut |key, state, _| {
             if budget == 0 {
                 found = Err(Some(key.to_vec()));
             } else if state.holds(rev) {
@@ -826,8 +876,8 @@ impl Index {
     }
 
     /// Adds a tombstone to every existing key of `[low, high)`, in key order, with the revision returned by `visit`, which
-    /// gets the previous state of the key and its lease. The lease is removed. Stops when `visit` returns `None`, and
-    /// returns that key; `None` at the end.
+    /// gets the previous state of the key and its lease. Stops when `visit` returns `None`, and returns that key; `None` at
+    /// the end.
     pub(crate) fn tombstones(
         &mut self,
         low: &[u8],
@@ -860,8 +910,9 @@ impl Index {
         budget: usize,
         dead: &mut Vec<Revision>,
     ) -> Option<Vec<u8>> {
-        let mut budget = budget.max(1);
+        let (mut budget, known_dead) = (budget.max(1), dead.len());
         let flow = self.root.prune(&mut self.totals, from, None, at, &mut budget, dead);
+        self.earlier_leases.remove(&dead[known_dead..]);
         self.lower_root();
         flow.break_value()
     }
@@ -879,7 +930,7 @@ impl Index {
                     let keys: Vec<Vec<u8>> = (0..leaf.keys.len()).map(|at| leaf.keys.get(at)).collect();
                     assert!(keys.is_sorted() && keys.len() <= FANOUT);
                     leaf.keys.check();
-                    leaf.leases.check(&leaf.states.iter().map(State::live).collect::<Vec<_>>());
+                    leaf.leases.check(leaf.states.len());
                     assert!(keys.first().is_none_or(|key| low.is_none_or(|low| low <= key.as_slice())));
                     assert!(keys.last().is_none_or(|key| high.is_none_or(|high| key.as_slice() < high)));
                     depth

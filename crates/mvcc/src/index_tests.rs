@@ -169,3 +169,48 @@ fn ascending_keys_fill_the_inner_nodes() {
         assert_eq!(inner.children.len(), FANOUT - 1);
     }
 }
+
+/// Puts each of 1,000 keys three times, at revisions 1 to 3, and deletes them at revision 4.
+fn overwritten_and_deleted(lease_of: impl Fn(i64) -> Option<LeaseId>) -> Index {
+    let mut index = Index::new();
+    for (main, key) in (1..=3).flat_map(|main| (0..1000_i64).map(move |key| (main, key))) {
+        index.put(&key.to_be_bytes(), Slot::new(Revision::new(main, key), false).expect("in bounds"), lease_of(key));
+    }
+    index.tombstones(b"", None, |_, before, _| Slot::new(Revision::new(4, before.modified.sub), true));
+    index
+}
+
+#[test]
+fn only_puts_with_a_lease_use_memory_for_it_until_they_are_compacted() {
+    fn in_leaves(node: &Node) -> usize {
+        match node {
+            Node::Leaf(leaf) => leaf.leases.heap_bytes(),
+            Node::Inner(inner) => inner.children.iter().map(|child| in_leaves(&child.node)).sum(),
+        }
+    }
+    let used = |index: &Index| (in_leaves(&index.root), index.earlier_leases.heap_bytes());
+    assert_eq!(used(&overwritten_and_deleted(|_| None)), (0, 0));
+
+    let mut index = overwritten_and_deleted(|key| LeaseId::new(7).filter(|_| key == 500));
+    let (leaves, two_puts) = used(&index);
+    assert!((1..=2 * FANOUT * size_of::<LeaseId>()).contains(&leaves) && (1..=100).contains(&two_puts));
+    assert_eq!(index.prune(None, 2, usize::MAX, &mut Vec::new()), None);
+    assert_eq!(used(&index), (leaves, two_puts / 2));
+    assert_eq!(index.prune(None, 5, usize::MAX, &mut Vec::new()), None);
+    assert_eq!(used(&index), (0, 0));
+}
+
+#[test]
+fn a_replay_keeps_the_leases_of_puts_that_are_not_compacted() {
+    let (key, mut index) = (Bytes::from("k"), Index::new());
+    for main in 1..=4 {
+        let (rev, tombstone) = (Revision::new(main, 0), main == 4);
+        let lease = LeaseId::new(10 * main).filter(|_| !tombstone);
+        let head = Head { rev, tombstone, create: 1, version: main, lease, key: key.clone() };
+        assert!(index.replay(&head, Slot::new(rev, tombstone).expect("in bounds"), 2, &mut Vec::new()));
+    }
+    let lease = |main| index.get_with_lease(&key, Revision::end_of(main)).map(|(_, lease)| lease);
+    assert_eq!([2, 3, 4].map(lease), [Some(LeaseId::new(20)), Some(LeaseId::new(30)), None]);
+    assert_eq!(index.earlier_leases.get(Revision::new(1, 0)), None);
+    assert_eq!((index.lease(&key), index.attached()), (None, Vec::new()));
+}

@@ -1,11 +1,13 @@
-//! The leases of a leaf's keys.
+//! The lease of every put in the index, so that a read of keys without values needs no record.
 
-use dolmen_types::LeaseId;
+use std::collections::BTreeMap;
+
+use dolmen_types::{LeaseId, Revision};
 
 use crate::keys::grow;
 
-/// The leases by position of the key. Empty while no key of the leaf has a lease, so that most leaves need no memory for
-/// them.
+/// The lease of each key's newest put, by position of the key in its leaf. It stays when the key is deleted, for reads of
+/// earlier revisions. Empty while no key of the leaf has a lease, so that most leaves need no memory for them.
 ///
 /// They are part of the index because every change of a key needs its lease, and has already found its leaf. A separate map
 /// would need another lookup per key, with cache misses.
@@ -81,8 +83,33 @@ impl Leases {
     }
 
     #[cfg(test)]
-    pub(crate) fn check(&self, live: &[bool]) {
-        assert!(self.0.is_empty() || self.0.len() == live.len());
-        assert!(self.0.iter().zip(live).all(|(lease, live)| lease.is_none() || *live));
+    pub(crate) fn check(&self, keys: usize) {
+        assert!(self.0.is_empty() || self.0.len() == keys);
+    }
+}
+
+/// The leases of puts after which their key was put again, until a compaction removes them. A put without a lease has no
+/// entry.
+#[derive(Debug, Default)]
+pub(crate) struct EarlierLeases(BTreeMap<Revision, LeaseId>);
+
+impl EarlierLeases {
+    pub(crate) fn get(&self, put: Revision) -> Option<LeaseId> {
+        self.0.get(&put).copied()
+    }
+
+    pub(crate) fn insert(&mut self, put: Option<Revision>, lease: Option<LeaseId>) {
+        self.0.extend(put.zip(lease));
+    }
+
+    pub(crate) fn remove(&mut self, dead: &[Revision]) {
+        for rev in dead {
+            self.0.remove(rev);
+        }
+    }
+
+    /// An estimate: the nodes of the map are about half full.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        2 * self.0.len() * size_of::<(Revision, LeaseId)>()
     }
 }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use dolmen_revlog::Take;
-use dolmen_types::{KeyRange, Revision};
+use dolmen_types::{KeyRange, LeaseId, Revision};
 
 use crate::budget::Budget;
 use crate::index::Index;
@@ -57,8 +57,7 @@ pub struct RangeOptions {
     pub limit: i64,
     /// Return only the number of keys.
     pub count_only: bool,
-    /// Return keys without values. The lease is then 0 as well, because values are not read, unless the result is sorted by
-    /// value.
+    /// Return keys without values. No record is read, unless the result is sorted by value.
     pub keys_only: bool,
     pub sort_order: SortOrder,
     pub sort_target: SortTarget,
@@ -150,10 +149,10 @@ pub(crate) struct Item {
     content: Content,
 }
 
-/// The part of an item that the index does not have.
+/// What an item needs besides its revisions.
 enum Content {
-    /// Only the key is needed.
-    Key(Bytes),
+    /// Only the key and its lease are needed.
+    Key(Bytes, Option<LeaseId>),
     Payload(Bytes),
     /// The payload must be read from the log.
     Logged,
@@ -192,7 +191,7 @@ impl Collector {
     ) -> Option<Bytes> {
         let mut left = budget;
         let mut next = None;
-        let _ = index.range(low, high, at, |key, found| {
+        let _ = index.range_with_leases(low, high, at, |key, found, lease| {
             if self.items.len() >= self.fetch {
                 return ControlFlow::Break(());
             }
@@ -204,7 +203,7 @@ impl Collector {
             if self.options.passes(&found) {
                 let content = match self.options.values() {
                     true => pending(found.modified).map_or(Content::Logged, Content::Payload),
-                    false => Content::Key(key.to_vec().into()),
+                    false => Content::Key(key.to_vec().into(), lease),
                 };
                 self.items.push(Item { found, content });
             }
@@ -238,7 +237,7 @@ fn load(items: &mut [Item], read: ReadFirst<'_>, budget: &mut Budget) -> Result<
     let mut complete = 0;
     for item in &*items {
         match &item.content {
-            Content::Key(bytes) | Content::Payload(bytes) if !budget.is_spent() => budget.spend(bytes.len()),
+            Content::Key(bytes, _) | Content::Payload(bytes) if !budget.is_spent() => budget.spend(bytes.len()),
             _ => break,
         }
         complete += 1;
@@ -474,7 +473,7 @@ impl Item {
     /// The encoded `KeyValue` of a complete item.
     fn answer(self, options: &RangeOptions) -> Bytes {
         match self.content {
-            Content::Key(key) => keys_only(&key, &self.found),
+            Content::Key(key, lease) => keys_only(&key, &self.found, lease),
             Content::Payload(payload) => options.shape(payload),
             Content::Logged => unreachable!("only complete items are part of an answer"),
         }
@@ -552,13 +551,13 @@ impl RangeOptions {
     pub(crate) fn single(
         &self,
         key: &[u8],
-        found: Option<Found>,
+        found: Option<(Found, Option<LeaseId>)>,
         revision: i64,
         read: impl FnOnce(Revision) -> Result<Bytes, RangeError>,
     ) -> Result<RangeResult, RangeError> {
         let mut result = RangeResult { count: i64::from(found.is_some()), revision, ..RangeResult::default() };
-        if let Some(found) = found.filter(|found| !self.count_only && self.passes(found)) {
-            let kv = if self.values() { self.shape(read(found.modified)?) } else { keys_only(key, &found) };
+        if let Some((found, lease)) = found.filter(|(found, _)| !self.count_only && self.passes(found)) {
+            let kv = if self.values() { self.shape(read(found.modified)?) } else { keys_only(key, &found, lease) };
             result.kvs = vec![kv];
         }
         Ok(result)
@@ -578,13 +577,14 @@ impl RangeOptions {
     }
 }
 
-fn keys_only(key: &[u8], found: &Found) -> Bytes {
+fn keys_only(key: &[u8], found: &Found, lease: Option<LeaseId>) -> Bytes {
     KeyValueRef {
         key,
         create_revision: found.create,
         mod_revision: found.modified.main,
         version: found.version,
-        ..KeyValueRef::default()
+        value: &[],
+        lease: lease.map_or(0, LeaseId::get),
     }
     .encode()
 }
@@ -598,7 +598,7 @@ fn without_value(payload: &Bytes) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
+    use std::cell::{Cell, RefCell};
     use std::collections::BTreeSet;
 
     use super::*;
@@ -643,6 +643,44 @@ mod tests {
                 Err(error) => panic!("{error}"),
             }
         }
+    }
+
+    #[test]
+    fn keys_come_with_their_leases_and_no_record_is_read() {
+        // The lease of the key from revision 2 on; `None` deletes it.
+        let changes = [Some(7), Some(7), Some(8), Some(0), Some(9), None, Some(0), None, Some(5), None];
+        let (key, mut index) = (Bytes::from("k"), Index::new());
+        let reads = Cell::new(0);
+        let read = |_| {
+            reads.set(reads.get() + 1);
+            Ok(KeyValueRef { key: &key, ..KeyValueRef::default() }.encode())
+        };
+        let leases = |index: &Index, current: i64, options: &RangeOptions| {
+            let read_first: ReadFirst<'_> = &|revs, _| revs.iter().copied().map(read).collect();
+            let source = Source { index, current, floor: 0, pending: |_| None, read: read_first, index_only: false };
+            let mut slices = RangeSlices::new(&KeyRange::From(Bytes::new()), options);
+            let ranged = slices.step(&source, &mut Budget::unlimited()).unwrap().unwrap();
+            let found = index.get_with_lease(&key, Revision::end_of(options.revision));
+            [ranged, options.single(&key, found, current, read).unwrap()]
+                .map(|result| result.kvs.first().map(|kv| KeyValueRef::decode(kv).unwrap().lease))
+        };
+        for (current, change) in (2..).zip(changes) {
+            let slot = Slot::new(Revision::new(current, 0), change.is_none()).unwrap();
+            if let Some(lease) = change {
+                index.put(&key, slot, LeaseId::new(lease));
+            } else {
+                index.tombstones_of(std::slice::from_ref(&key), |_, _, _| slot);
+            }
+            for (revision, lease) in (2..=current).zip(changes) {
+                for sort_target in [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod] {
+                    let options = RangeOptions { keys_only: true, revision, sort_target, ..RangeOptions::default() };
+                    assert_eq!(leases(&index, current, &options), [lease; 2], "{revision} of {current}");
+                }
+            }
+        }
+        assert_eq!(reads.get(), 0);
+        leases(&index, 11, &RangeOptions { revision: 2, ..RangeOptions::default() });
+        assert_eq!(reads.get(), 2, "reads of values are counted");
     }
 
     #[test]

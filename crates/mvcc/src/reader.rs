@@ -78,7 +78,7 @@ impl Reader {
             let inner = self.shared.inner.read();
             let revision = inner.current;
             let at = resolve(options.revision, revision, inner.floor())?;
-            let found = inner.index.get(key, at);
+            let found = inner.index.get_with_lease(key, at);
             let read = move |rev| match inner.pending(rev) {
                 Some(payload) => Ok(payload),
                 None => {
@@ -303,7 +303,7 @@ impl ReadTxn {
         };
         let revision = self.capture.current;
         let at = resolve(options.revision, revision, self.capture.floor())?;
-        let found = self.held()?.index().get(key, at);
+        let found = self.held()?.index().get_with_lease(key, at);
         options.single(key, found, revision, |rev| self.read(rev, !options.nonblocking))
     }
 

@@ -185,6 +185,15 @@ impl State {
         }
     }
 
+    /// The revision of the newest put, even if the key was deleted since; `None` if a compaction has removed it.
+    pub(crate) fn last_put(&self) -> Option<Revision> {
+        match self {
+            Self::Few { last, prev, .. } if last.tombstone() => prev.map(|prev| prev.rev(*last)),
+            Self::Few { last, .. } => Some(last.rev()),
+            Self::Many(many) => many.slots.iter().rfind(|slot| !slot.tombstone()).map(|slot| slot.rev()),
+        }
+    }
+
     pub(crate) fn live(&self) -> bool {
         !self.last().tombstone()
     }

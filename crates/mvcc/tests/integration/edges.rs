@@ -171,7 +171,7 @@ fn a_pin_holds_back_pruning_but_not_the_watermark() {
 }
 
 #[test]
-fn keys_only_leaves_out_the_lease_unless_sorted_by_value() {
+fn keys_only_has_the_lease_in_any_order() {
     let (mut store, _) = open(&SimDisk::new(1), small_options());
     let mut txn = store.begin();
     txn.put(&"a".into(), b"value", LeaseId::new(77));
@@ -183,7 +183,7 @@ fn keys_only_leaves_out_the_lease_unless_sorted_by_value() {
         assert_eq!((kv.key, kv.value, kv.mod_revision, kv.version), (&b"a"[..], &b""[..], 2, 1));
         kv.lease
     };
-    assert_eq!((lease(SortTarget::Key), lease(SortTarget::Mod), lease(SortTarget::Value)), (0, 0, 77));
+    assert_eq!((lease(SortTarget::Key), lease(SortTarget::Mod), lease(SortTarget::Value)), (77, 77, 77));
 }
 
 fn bucket(pairs: &[(Revision, bool, &str)]) -> MemorySource {

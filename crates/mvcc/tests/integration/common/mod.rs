@@ -131,9 +131,6 @@ impl Model {
         if options.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                if target != SortTarget::Value {
-                    kv.lease = 0;
-                }
             }
         }
         let kvs = kvs.iter().map(|kv| kv.encode_to_vec().into()).collect();
