@@ -31,7 +31,9 @@ export async function visit(browser, link, options = {}) {
   page.setDefaultTimeout(30_000);
   page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
   page.on("pageerror", (error) => errors.push(error.stack));
-  page.on("dialog", (dialog) => errors.push(`a script opened a dialog: ${dialog.message()}`));
+  page.on("dialog", (dialog) => {
+    if (dialog.type() !== "beforeunload") errors.push(`a script opened a dialog: ${dialog.message()}`);
+  });
   page.on("request", (request) => new URL(request.url()).origin === new URL(link).origin || errors.push(request.url()));
   await page.goto(link);
   const settled = () =>

@@ -640,6 +640,124 @@ test("a member that restarts without a quorum tells a user why it does not serve
   cluster.stop();
 });
 
+describe("the page of keys", () => {
+  const state = {};
+  const QUESTION = "Discard your changes?";
+  before(async () => {
+    state.cluster = await startCluster({});
+    await state.cluster.putAll(Array.from({ length: 40 }, (_, at) => [`/many/${at}`, `value of ${at}`]));
+    state.tab = await visit(browser, (await state.cluster.console("--write")).link);
+  });
+  afterEach(() => state.tab.assertNoErrors());
+  after(async () => {
+    await state.tab.close();
+    state.cluster.stop();
+  });
+
+  test("no way out of the editor loses a draft without asking", async () => {
+    const { page, open, see, press, assertAccessible } = state.tab;
+    const escape = () => page.keyboard.press("Escape");
+    await open("keys?prefix=/many/");
+    await open("keys?key=/many/1");
+    await press("Edit");
+    await escape();
+    assert.equal(await page.locator("dialog").count(), 0);
+
+    await press("Edit");
+    await page.locator("textarea").fill("draft");
+    const closeAsBrowser = () => page.locator("dialog").evaluate((dialog) => dialog.close());
+    for (const leave of [escape, escape, () => press("Cancel"), closeAsBrowser, () => page.goBack()]) {
+      await leave();
+      await see(QUESTION);
+      await escape();
+      assert.equal(await page.locator("dialog[open]").count(), 1);
+      assert.equal(await page.locator("textarea").inputValue(), "draft");
+    }
+    await page.evaluate(() => void setTimeout(() => location.reload(), 100));
+    await (await page.waitForEvent("dialog")).dismiss();
+
+    await press("Review");
+    await see("+draft");
+    await escape();
+    await assertAccessible("the question");
+    await press("Keep editing");
+    await press("Save");
+    await see("Saved at revision");
+    assert.equal(await state.cluster.get("/many/1"), "draft");
+    assert.equal(await page.locator("dialog").count(), 0);
+  });
+
+  test("a new key and an import are discarded on request", async () => {
+    const { page, open, press } = state.tab;
+    await open("keys?prefix=/many/");
+    for (const [action, label] of [
+      ["New key", "Key"],
+      ["Import", "Replace this prefix"],
+    ]) {
+      await press(action);
+      await page.getByLabel(label, { exact: true }).fill("/typed/");
+      await page.keyboard.press("Escape");
+      await press("Discard");
+      assert.equal(await page.locator("dialog").count(), 0);
+    }
+  });
+
+  test("a draft outlives the session", async () => {
+    const tab = await visit(browser, (await state.cluster.console("--write")).link);
+    await tab.open("keys?key=/many/2");
+    await tab.press("Edit");
+    await tab.page.locator("textarea").fill("draft");
+    let questions = 0;
+    tab.page.on("dialog", (dialog) => (questions++, dialog.dismiss()));
+    await tab.page.evaluate(() => sessionStorage.setItem("token", "expired"));
+    for (let refused = 0; refused < 4; refused++) await tab.page.waitForResponse((answer) => answer.status() === 401);
+    assert.equal(await tab.page.locator("textarea").inputValue(), "draft");
+    assert.equal(questions, 1);
+    await tab.close();
+  });
+
+  test("on a phone, a tapped key's value comes into view", async () => {
+    const viewport = { width: 390, height: 660 };
+    const tab = await visit(browser, (await state.cluster.console()).link, { viewport, hasTouch: true });
+    await tab.open("keys?prefix=/many/");
+    await tab.page.getByRole("treeitem", { name: "10", exact: true }).tap();
+    const { y, height } = await tab.page.locator("pre", { hasText: "value of 10" }).boundingBox();
+    assert.ok(y >= 0 && y + height <= viewport.height, `the value is at ${y}`);
+    tab.assertNoErrors();
+    await tab.close();
+  });
+
+  test("a slash stays to the right of a folder in a right-to-left script", async () => {
+    const { page, open, see } = state.tab;
+    const folder = "مجلد";
+    await state.cluster.put(`/rtl/${folder}/key`, "value");
+    /** Whether the slash after the folder is drawn to the right of it. */
+    const isInOrder = (element, folder) => {
+      const [walker, lefts] = [document.createTreeWalker(element, NodeFilter.SHOW_TEXT), []];
+      for (let node; (node = walker.nextNode());) {
+        for (let at = 0; at < node.length; at++) {
+          const range = new Range();
+          range.setStart(node, at);
+          range.setEnd(node, at + 1);
+          lefts.push(range.getBoundingClientRect().left);
+        }
+      }
+      const start = element.textContent.indexOf(`${folder}/`);
+      return lefts.slice(start, start + folder.length).every((left) => left < lefts[start + folder.length]);
+    };
+    for (const [view, places] of [
+      ["keys?prefix=/rtl/", ["a.entry"]],
+      [`keys?key=/rtl/${encodeURIComponent(folder)}/key`, [".path", '[role="treeitem"]']],
+    ]) {
+      await open(view);
+      for (const place of places) {
+        await see(folder, place);
+        assert.ok(await page.locator(place, { hasText: folder }).evaluate(isInOrder, folder), place);
+      }
+    }
+  });
+});
+
 describe("on etcd", () => {
   const state = {};
   before(async () => {

@@ -26,13 +26,17 @@ function disconnected(name) {
   return new Refusal({ kind: "unavailable", message: "the console's process does not answer", hints });
 }
 
+/** The page is reloaded only once, because a user with a draft may choose to stay. */
+let hasExpired = false;
+
 /** @param {string} name @param {object} request @param {AbortSignal} [signal] */
 async function post(name, request, signal) {
   const token = sessionStorage.getItem("token");
   const headers = { "content-type": "application/json", authorization: `Bearer ${token}` };
   const sent = fetch(`/api/${name}`, { method: "POST", headers, body: JSON.stringify(request), signal });
   const response = await sent.catch(() => Promise.reject(disconnected(name)));
-  if (response.status === 401) {
+  if (response.status === 401 && !hasExpired) {
+    hasExpired = true;
     sessionStorage.removeItem("token");
     location.reload();
   }

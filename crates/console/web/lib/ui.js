@@ -81,8 +81,14 @@ export const tabs = (label, choices) =>
     choices.map(([text, href, isCurrent]) => h("a", { href, "aria-current": isCurrent && "true" }, text)),
   );
 
+/**
+ * The text of a key, with its parts and slashes from left to right, also if a part is in a right-to-left script.
+ * @param {string} text
+ */
+export const keyParts = (text) => text.split(/(\/)/).map((part) => (/[^ -~]/.test(part) ? h("bdi", {}, part) : part));
+
 /** @param {Raw} key */
-export const keyText = (key) => h("bdi", { class: "mono key-name" }, name(key));
+export const keyText = (key) => h("bdi", { class: "mono key-name" }, keyParts(name(key)));
 
 /** @param {Raw} key */
 export const keyLink = (key) => h("a", { href: keyHref(key) }, keyText(key));
@@ -249,15 +255,53 @@ export async function perform(trigger, outcome, action) {
   }
 }
 
-/** @typedef {{show: (...content: Content[]) => void, close: () => void}} Modal */
+/**
+ * `close` ends the dialog at once. `cancel` first asks if that would lose a draft.
+ * @typedef {{show: (...content: Content[]) => void, close: () => void, cancel: () => void}} Modal
+ */
 
-/** Opens a modal dialog, which ends with the view. @param {string} title @returns {Modal} */
-export function dialog(title) {
+/** @param {() => void} discard @returns {Modal} */
+function askToDiscard(discard) {
+  const question = dialog("Discard your changes?");
+  const keep = button("Keep editing", question.close, { autofocus: true });
+  question.show(h("div", { class: "row end" }, keep, button("Discard", discard, { class: "danger" })));
+  return question;
+}
+
+/**
+ * Opens a modal dialog, which ends with the view.
+ * @param {string} title @param {() => boolean} [hasDraft] Whether it holds unsaved input. @returns {Modal}
+ */
+export function dialog(title, hasDraft = () => false) {
   const body = stack();
-  /** @type {HTMLDialogElement} */
-  const element = h("dialog", { "aria-label": title, onclose: () => element.remove() }, h("h2", {}, title), body);
-  const close = () => element.close();
-  addEventListener("hashchange", close, { once: true });
+  const element = h("dialog", { "aria-label": title }, h("h2", {}, title), body);
+  const listening = new AbortController();
+  /** @type {Modal | undefined} */
+  let question;
+  function close() {
+    listening.abort();
+    question?.close();
+    element.close();
+    element.remove();
+  }
+  function cancel() {
+    if (!hasDraft()) return close();
+    question?.close();
+    // A browser may close a dialog whatever the page says, as for the back gesture of a phone.
+    if (!element.open) element.showModal();
+    question = askToDiscard(close);
+  }
+  /** @param {KeyboardEvent} event */
+  function onKey(event) {
+    if (event.key !== "Escape" || event.isComposing) return;
+    event.preventDefault();
+    cancel();
+  }
+  const { signal } = listening;
+  element.addEventListener("keydown", onKey, { signal });
+  element.addEventListener("close", cancel, { signal });
+  addEventListener("hashchange", cancel, { signal });
+  addEventListener("beforeunload", (event) => hasDraft() && event.preventDefault(), { signal });
   document.body.append(element);
   element.showModal();
   /** @param {Content[]} content */
@@ -267,7 +311,7 @@ export function dialog(title) {
       body.querySelector("[autofocus]") ?? body.querySelector("input, textarea, button")
     )?.focus();
   };
-  return { show, close };
+  return { show, close, cancel };
 }
 
 /** @param {string} filename @param {BlobPart} content */

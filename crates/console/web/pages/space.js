@@ -13,6 +13,7 @@ import {
   empty,
   figure,
   heading,
+  keyParts,
   needsDolmen,
   note,
   problemView,
@@ -111,7 +112,7 @@ async function memberCards(signal) {
           "These keys grew above the quota and may not grow further. Stop their writer, and delete what is not needed.",
         ),
         [...restricted].map(([name, bytes]) =>
-          h("p", {}, h("bdi", { class: "mono" }, line(name)), `: ${size(bytes)} of the newest data`),
+          h("p", {}, h("bdi", { class: "mono" }, keyParts(line(name))), `: ${size(bytes)} of the newest data`),
         ),
       ),
     damaged > 0 &&
@@ -133,7 +134,7 @@ async function memberCards(signal) {
 /** A group's name, as a link to its keys. @param {string} by @param {string} name @param {string} prefix */
 function groupLink(by, name, prefix) {
   if (!name) return note("others");
-  const text = h("bdi", { class: "mono key-name" }, line(name));
+  const text = h("bdi", { class: "mono key-name" }, keyParts(line(name)));
   if (name === "(none)" || !prefix) return text;
   // The objects of a namespace are spread over the folders of all resources.
   return h("a", { href: href("keys", by === "namespace" ? { q: encode(`/${name}/`) } : { prefix }) }, text);

@@ -75,12 +75,14 @@ async function review(modal, key, value, revision, back, wrote) {
 
 /** @param {Raw} key For a new key, its folder. @param {Stored | null} stored @param {() => void} wrote */
 export function editKey(key, stored, wrote) {
-  const modal = dialog(stored ? "Edit the value" : "New key");
   const bytes = stored?.value.bytes ?? "";
   const typed = input({ class: "mono", value: name(key), required: true, readonly: stored !== null });
   const text = h("textarea", { class: "mono", rows: 14, spellcheck: "false", autofocus: stored !== null });
   text.value = decode(bytes);
   const file = h("input", { type: "file", required: !isEditable(bytes) });
+  const [firstKey, firstText] = [typed.value, text.value];
+  const hasDraft = () => typed.value !== firstKey || text.value !== firstText || file.value !== "";
+  const modal = dialog(stored ? "Edit the value" : "New key", hasDraft);
   const [submit, outcome] = [h("button", { class: "primary" }, "Review"), stack()];
   const next = async () => {
     const chosen = file.files?.[0];
@@ -108,7 +110,7 @@ export function editKey(key, stored, wrote) {
       : note("A text field would change some of these bytes. Download the value, edit it, and choose the file."),
     field(isEditable(bytes) ? "Or take the value from a file" : "File with the new value", file),
     outcome,
-    buttons(button("Cancel", modal.close), submit),
+    buttons(button("Cancel", modal.cancel), submit),
   );
   modal.show(editor);
 }

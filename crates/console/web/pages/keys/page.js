@@ -32,7 +32,8 @@ export function keys(root, params, signal) {
     stop = new AbortController();
     const own = AbortSignal.any([signal, stop.signal]);
     const { key, prefix = "", q, rev = "" } = params;
-    if (key !== openKey) forgetKey();
+    const isAnotherKey = key !== openKey;
+    if (isAnotherKey) forgetKey();
     openKey = key;
     text.value = decode(q ?? "");
     values.checked = Boolean(params.values);
@@ -50,6 +51,8 @@ export function keys(root, params, signal) {
     fill(pane, view.element, !q && !rev && liveChanges(key ? parent(key) : prefix, changed, own));
     outline.show(key ?? prefix, !key, rev);
     bar.update();
+    const isBelowTree = pane.offsetLeft === outline.element.offsetLeft;
+    if (key && isAnotherKey && isBelowTree) pane.scrollIntoView();
   }
 
   fill(

@@ -74,7 +74,6 @@ export function exportKeys(prefix, revision) {
 
 /** @param {Raw} prefix @param {() => void} wrote */
 export function importKeys(prefix, wrote) {
-  const modal = dialog("Import");
   /** @type {HTMLInputElement} */
   const file = h("input", {
     type: "file",
@@ -84,6 +83,7 @@ export function importKeys(prefix, wrote) {
       file.setCustomValidity(file.files?.[0] && file.files[0].size > MAX_FILE ? "This file is too large." : ""),
   });
   const [from, to] = [input({ class: "mono" }), input({ class: "mono", placeholder: name(prefix) })];
+  const modal = dialog("Import", () => [file, from, to].some(({ value }) => value !== ""));
   const [overwrite, submit, outcome] = [
     h("input", { type: "checkbox" }),
     h("button", { class: "primary" }, "Review"),
@@ -144,7 +144,7 @@ export function importKeys(prefix, wrote) {
     h("div", { class: "columns" }, field("Replace this prefix", from), field("with this one", to)),
     check("Overwrite keys that exist", overwrite),
     outcome,
-    buttons(button("Cancel", modal.close), submit),
+    buttons(button("Cancel", modal.cancel), submit),
   );
   modal.show(editor);
 }

@@ -5,7 +5,7 @@ import { ancestors, name, parent } from "../../lib/bytes.js";
 import { fill, h, icon } from "../../lib/dom.js";
 import { number } from "../../lib/format.js";
 import { folderHref, go, keyHref } from "../../lib/route.js";
-import { loading, note } from "../../lib/ui.js";
+import { keyParts, loading, note } from "../../lib/ui.js";
 
 /** @import { Change, Child, Problem, Raw } from "../../api.js" */
 /** @typedef {{children: Child[], next: Raw | null, pages: number, problem?: Problem}} Folder */
@@ -101,7 +101,7 @@ export function tree(signal) {
       { ...roles, tabindex: takesFocus ? 0 : -1, "--depth": depth, title: child && name(child.key), onclick },
       child?.folder ? icon("chevron") : h("i"),
       child && icon(child.folder ? "folder" : "key"),
-      h("bdi", { class: !child && "muted" }, label),
+      h("bdi", { class: !child && "muted" }, keyParts(label ?? "")),
       child?.folder && h("small", {}, number(child.keys), child.moreKeys && "+"),
     );
   }

@@ -4,6 +4,7 @@ import { name } from "../../lib/bytes.js";
 import { h } from "../../lib/dom.js";
 import { count, time } from "../../lib/format.js";
 import { go, here, keyHref } from "../../lib/route.js";
+import { keyParts } from "../../lib/ui.js";
 
 /** @import { Activity, Raw } from "../../api.js" */
 
@@ -58,7 +59,7 @@ export function heatmap({ intervals, rows }, prefix) {
     return h(
       "a",
       { href: folder ? here({ prefix: key }) : keyHref(key), title, class: "mono" },
-      h("bdi", {}, name(key.slice(prefix.length) || key)),
+      h("bdi", {}, keyParts(name(key.slice(prefix.length) || key))),
     );
   };
 
