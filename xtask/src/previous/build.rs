@@ -4,14 +4,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::builds;
 use crate::run::{self, Result};
 
 pub const RUST_TESTS: &str = "outside";
 pub const E2E: &str = "dolmen-e2e";
-pub const LOAD: &str = "dolmen-load";
-
-/// The profile in which the release builds its tests.
-const PROFILE: &str = "ci";
+const LOAD: &str = "dolmen-load";
 
 /// The sources of a release, with its test programs.
 pub struct Release {
@@ -27,13 +25,14 @@ impl Release {
         if !release.program(RUST_TESTS).exists() {
             run::stage(&format!("build the tests of {commit}"), || {
                 release.unpack(commit)?;
+                builds::copy_dependencies(&release.artifacts())?;
                 release.compile()
             })?;
         }
         Ok(release)
     }
 
-    pub fn program(&self, name: &str) -> PathBuf {
+    fn program(&self, name: &str) -> PathBuf {
         self.artifacts().join(name)
     }
 
@@ -54,8 +53,9 @@ impl Release {
         Ok(lock)
     }
 
+    /// The release builds its tests in the profile `dev`, and its scenarios look here for [`LOAD`].
     fn artifacts(&self) -> PathBuf {
-        self.root.join("target").join(PROFILE)
+        self.root.join("target/debug")
     }
 
     fn lock(&self, name: &str) -> Result<File> {
@@ -69,11 +69,8 @@ impl Release {
     }
 
     fn compile(&self) -> Result {
-        let mut cargo = run::cargo(["build", "--profile", PROFILE]);
-        // Lower levels save minutes, and the tests mostly wait.
-        cargo.arg(format!("--config=profile.{PROFILE}.opt-level=1"));
-        cargo.arg(format!("--config=profile.{PROFILE}.package.{E2E}.opt-level=0"));
-        cargo.args(["--locked", "--workspace", "--bin", E2E, "--bin", LOAD, "--test", RUST_TESTS]);
+        let mut cargo = run::cargo(["build", "--locked", "--workspace"]);
+        cargo.args(["--bin", E2E, "--bin", LOAD, "--test", RUST_TESTS]).env("CARGO_INCREMENTAL", "0");
         run::run(cargo.arg("--target-dir").arg(self.root.join("target")).current_dir(&self.root))?;
         let deps = self.artifacts().join("deps");
         let found = entries(&deps, |name| name.starts_with(RUST_TESTS) && !name.contains('.'));

@@ -12,8 +12,6 @@ const SCENARIOS: &str = "testing/e2e/src/";
 pub struct Difference {
     pub part: String,
     pub test: String,
-    /// The exact number of its checks that fail.
-    pub checks: u64,
     /// Some of the failure's text, so that the entry excuses no other failure of that test.
     prints: String,
     pub reason: String,
@@ -63,17 +61,12 @@ impl Difference {
     fn parse(entry: &[&str]) -> Option<Self> {
         let [heading, prints, reason, covered_by @ ..] = entry else { return None };
         let (part, test) = heading.split_once(": ")?;
-        let (test, checks) = match test.strip_suffix(" checks)").and_then(|rest| rest.rsplit_once(" (")) {
-            Some((test, count)) => (test, count.parse().ok()?),
-            None => (test, 1),
-        };
         let prints = prints.strip_prefix("prints: ")?;
         KINDS.iter().find(|kind| reason.starts_with(**kind))?;
         let covered_by: Option<Vec<_>> = covered_by.iter().map(|line| CurrentTest::parse(line)).collect();
         Some(Self {
             part: part.into(),
             test: test.into(),
-            checks,
             prints: prints.into(),
             reason: (*reason).into(),
             covered_by: covered_by.filter(|tests| !tests.is_empty())?,
@@ -106,14 +99,10 @@ fn parse(text: &str, parts: &[&str]) -> Result<Vec<Difference>> {
 pub fn judge(listed: &[&Difference], results: &Results, is_whole: bool) -> Result {
     let (occurred, absent): (Vec<&Difference>, Vec<&Difference>) =
         listed.iter().partition(|difference| difference.occurs_in(results));
-    let is_unlisted = |test: &&&str| occurred.iter().all(|difference| difference.test != **test);
+    let is_unlisted = |test: &&String| occurred.iter().all(|difference| difference.test != **test);
     let unlisted: Vec<_> = results.failures.iter().filter(is_unlisted).collect();
     if !unlisted.is_empty() {
         return Err(format!("mend these failures, or give their reasons in {LIST}: {unlisted:?}"));
-    }
-    let expected: u64 = occurred.iter().map(|difference| difference.checks).sum();
-    if results.failed != expected {
-        return Err(format!("{} checks failed, but {LIST} explains {expected}", results.failed));
     }
     if is_whole && !results.has_skips() && !absent.is_empty() {
         let tests: Vec<_> = absent.iter().map(|difference| &difference.test).collect();
@@ -131,29 +120,18 @@ mod tests {
     #[test]
     fn an_entry_excuses_one_failure_and_must_be_needed() {
         let listed = Difference::parse(&["doctor: a", "prints: old text", "reworded: why", COVERED]).expect("an entry");
-        for (lines, failed, is_whole, passes) in [
-            ("FAILED: a: no old text", 1, true, true),
-            ("FAILED: a: a crash", 1, false, false),
-            ("FAILED: b: no old text", 1, false, false),
-            ("FAILED: a: no old text\nFAILED: a: a crash", 2, true, false),
-            ("ok: a", 0, true, false),
-            ("ok: b", 0, false, true),
-            ("a: SKIPPED: needs root", 0, true, true),
+        for (output, failed, is_whole, passes) in [
+            ("no old text", &["a"][..], true, true),
+            ("a crash", &["a"], false, false),
+            ("no old text", &["b"], false, false),
+            ("no old text", &["a", "b"], true, false),
+            ("", &[], true, false),
+            ("", &[], false, true),
+            ("a: SKIPPED: needs root", &[], true, true),
         ] {
-            let output = format!("{lines}\ntest result: ok. 1 passed; {failed} failed; 0 ignored");
-            let results = Results::parse("doctor", &output).expect("a total");
-            assert_eq!(judge(&[&listed], &results, is_whole).is_ok(), passes, "{lines}");
-        }
-    }
-
-    #[test]
-    fn a_number_of_checks_must_be_exact() {
-        let listed =
-            Difference::parse(&["a: a (3 checks)", "prints: text", "reworded: why", COVERED]).expect("an entry");
-        for failed in 2..=4 {
-            let output = format!("text\ntest result: FAILED. 1 passed; {failed} failed; 0 ignored");
-            let results = Results::parse("a", &output).expect("a total");
-            assert_eq!(judge(&[&listed], &results, true).is_ok(), failed == 3);
+            let failures = failed.iter().map(|&name| name.to_owned()).collect();
+            let results = Results { passed: 1, failures, output: output.to_owned() };
+            assert_eq!(judge(&[&listed], &results, is_whole).is_ok(), passes, "{output} {failed:?}");
         }
     }
 

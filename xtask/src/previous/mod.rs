@@ -5,6 +5,7 @@
 
 mod build;
 mod differences;
+mod parts;
 mod results;
 
 use std::path::{Path, PathBuf};
@@ -15,50 +16,21 @@ use dolmen_harness::draw::Draw;
 
 use self::build::Release;
 use self::differences::Difference;
+use self::parts::{PARTS, Part, Tests};
 use self::results::Results;
 use crate::run::{self, Arguments, Result};
 use crate::{builds, plan};
 
 /// The commit of the last release.
-pub const RELEASE: &str = "90a53890";
+pub const RELEASE: &str = "35696a9b";
 
-/// A part that takes longer hangs.
+/// A run of a test program that takes longer hangs.
 const TIME_LIMIT: Duration = Duration::from_secs(3600);
-
-/// One run of a test program of the release.
-struct Part {
-    name: &'static str,
-    /// The arguments of `dolmen-e2e`, which the server's path follows. `None` for the Rust tests.
-    e2e: Option<&'static str>,
-    /// The flag that selects some of its tests, if it has one.
-    filter: Option<&'static str>,
-}
-
-const PARTS: &[Part] = &[
-    Part { name: "outside", e2e: None, filter: Some("--") },
-    Part { name: "doctor", e2e: Some("doctor --server"), filter: Some("--only") },
-    Part { name: "hostile", e2e: Some("hostile --quick --server"), filter: Some("--only") },
-    Part { name: "settings", e2e: Some("settings --quick --seed=1 --server"), filter: Some("--only") },
-    Part { name: "crash-points", e2e: Some("crash-points --quick --draw=2 --seed=1 --server"), filter: Some("--only") },
-    Part { name: "salvage", e2e: Some("salvage --directories=150 --server"), filter: None },
-    Part { name: "operations", e2e: Some("interop --quick --suite=operations --server"), filter: None },
-    Part { name: "scripts", e2e: Some("interop --quick --suite=scripts --server"), filter: Some("--run") },
-    Part { name: "undo", e2e: Some("interop --quick --suite=undo --server"), filter: None },
-    Part { name: "shadow", e2e: Some("interop --quick --suite=shadow --server"), filter: Some("--run") },
-    Part { name: "metrics", e2e: Some("interop --suite=metrics --server"), filter: None },
-    Part { name: "tools-diff", e2e: Some("tools-diff --tools"), filter: Some("--only") },
-    Part { name: "disasters", e2e: Some("recovery --only=disasters --server"), filter: None },
-    Part { name: "versions", e2e: Some("recovery --only=versions --server"), filter: None },
-    Part { name: "controllers", e2e: Some("controllers --only=plain --server"), filter: Some("--only") },
-    Part { name: "uninstall", e2e: Some("controllers --only=uninstall --server"), filter: None },
-    Part { name: "every-kind", e2e: Some("controllers --only=every-kind --server"), filter: None },
-    Part { name: "runaway", e2e: Some("controllers --only=runaway-creations --server"), filter: None },
-];
 
 /// The Rust tests that read the release's sources, and start no binary.
 const OF_SOURCES: [&str; 2] = ["compat::", "released::interface::protobuf_fields"];
 
-/// A part, or some of its tests.
+/// A part, or those of its tests whose names contain a text.
 struct Selection<'a> {
     part: &'static Part,
     filter: Option<&'a str>,
@@ -72,7 +44,7 @@ pub fn run(arguments: &[String]) -> Result {
         match name {
             "--server" => server = Some(PathBuf::from(arguments.value(name)?)),
             "--list" => {
-                PARTS.iter().for_each(|part| println!("{}{}", part.name, part.filter.map_or("", |_| "[=FILTER]")));
+                PARTS.iter().for_each(|part| println!("{}", part.name));
                 return Ok(());
             }
             _ => selections.push(Selection::parse(name)?),
@@ -97,7 +69,8 @@ pub fn prepare() -> Result {
 
 /// The names of the Rust tests' part, and of some of the others.
 pub fn draw_parts(draw: Draw) -> Vec<String> {
-    let (mut parts, others): (Vec<&Part>, Vec<&Part>) = PARTS.iter().partition(|part| part.e2e.is_none());
+    let (mut parts, others): (Vec<&Part>, Vec<&Part>) =
+        PARTS.iter().partition(|part| matches!(part.tests, Tests::Rust));
     parts.extend(draw.pick(others, |part| part.name));
     parts.iter().map(|part| part.name.to_owned()).collect()
 }
@@ -108,56 +81,73 @@ impl<'a> Selection<'a> {
         let (name, filter) = word.split_once('=').map_or((word, None), |(name, filter)| (name, Some(filter)));
         let part = PARTS.iter().find(|part| part.name == name);
         let part = part.ok_or_else(|| format!("unknown part {name:?}: --list names them"))?;
-        if filter.is_some() && part.filter.is_none() {
-            return Err(format!("the part {name} runs only as a whole"));
-        }
         Ok(Self { part, filter })
-    }
-
-    fn command(&self, release: &Release, server: &Path) -> Command {
-        let mut command = release.command(if self.part.e2e.is_some() { build::E2E } else { build::RUST_TESTS });
-        if let Some(line) = self.part.e2e {
-            command.args(line.split(' ')).arg(server);
-            if line.starts_with("hostile") || line.starts_with("interop") {
-                command.arg("--load").arg(release.program(build::LOAD));
-            }
-        } else {
-            command.arg("--include-ignored").arg(crate::runner::test_threads());
-            command.args(OF_SOURCES.map(|test| format!("--skip={test}")));
-        }
-        if let Some((flag, filter)) = self.part.filter.zip(self.filter) {
-            command.args([flag, filter]);
-        }
-        command
     }
 
     /// Runs and counts the tests. A listed difference counts as skipped.
     fn check(&self, release: &Release, server: &Path, listed: &[Difference]) -> Result {
         let name = self.part.name;
-        let _lock = self.part.e2e.is_none().then(|| release.replace_server(server)).transpose()?;
-        let (mut command, mut output) = (self.command(release, server), String::new());
-        let ended = run::watch(&mut command, Some(TIME_LIMIT), &mut |line| {
-            match results::skipped(line) {
-                Some((test, why)) => run::skip(test, why),
-                None => println!("{line}"),
-            }
-            output.extend([line, "\n"]);
-        })?;
-        let results = Results::parse(name, &output);
-        if ended.code.is_none() || results.as_ref().is_none_or(|results| results.failed == 0) {
-            // No test explains such a failure.
-            ended.ok(&command)?;
-        }
-        let results = results.ok_or("no test ran")?;
+        let results = match self.part.tests {
+            Tests::Rust => self.run_rust_tests(release, server)?,
+            Tests::OfCi(_) | Tests::All(_) => self.run_scenarios(release, server)?,
+        };
         let listed: Vec<&Difference> = listed.iter().filter(|difference| difference.part == name).collect();
-        let mut failed = results.failed;
+        let mut failed = results.failures.len() as u64;
         for difference in listed.iter().filter(|difference| difference.occurs_in(&results)) {
             run::skip(&format!("expected failure of {RELEASE} {name} {}", difference.test), &difference.reason);
-            failed = failed.saturating_sub(difference.checks);
+            failed = failed.saturating_sub(1);
         }
         run::count(results.passed, failed);
         differences::judge(&listed, &results, self.filter.is_none())
     }
+
+    fn run_rust_tests(&self, release: &Release, server: &Path) -> Result<Results> {
+        let _lock = release.replace_server(server)?;
+        let mut command = release.command(build::RUST_TESTS);
+        command.arg("--include-ignored").arg(crate::runner::test_threads());
+        command.args(OF_SOURCES.map(|test| format!("--skip={test}"))).args(self.filter);
+        run_program(&mut command, "a Rust test")
+    }
+
+    /// Runs one after the other, so those that judge time or memory are alone.
+    fn run_scenarios(&self, release: &Release, server: &Path) -> Result<Results> {
+        // The options also decide which scenarios there are.
+        let command = |arguments: &[&str]| {
+            let mut command = release.command(build::E2E);
+            command.args(arguments).env("DOLMEN_TEST_SERVER", server).env("DOLMEN_TEST_QUICK", "1");
+            command
+        };
+        let (all, ignored) =
+            (run::text(&mut command(&["--list"]))?, run::text(&mut command(&["--list", "--ignored"]))?);
+        let mut names = self.part.tests.select(&all, &ignored)?;
+        names.retain(|name| name.contains(self.filter.unwrap_or_default()));
+        if names.is_empty() {
+            return Err("no test ran".into());
+        }
+        let mut results = Results::default();
+        for name in names {
+            results.add(run_program(&mut command(&["--include-ignored", "--exact", name]), name)?);
+        }
+        Ok(results)
+    }
+}
+
+/// Runs a test program. `test` is the name under which a test that skips itself is reported.
+fn run_program(command: &mut Command, test: &str) -> Result<Results> {
+    let mut output = String::new();
+    let ended = run::watch(command, Some(TIME_LIMIT), &mut |line| {
+        match results::skipped(line, test) {
+            Some((what, why)) => run::skip(what, why),
+            None => println!("{line}"),
+        }
+        output.extend([line, "\n"]);
+    })?;
+    let results = Results::parse(output);
+    if ended.code.is_none() || results.as_ref().is_none_or(|results| results.failures.is_empty()) {
+        // No test explains such a failure.
+        ended.ok(command)?;
+    }
+    results.ok_or_else(|| "no test ran".into())
 }
 
 #[cfg(test)]
