@@ -11,13 +11,14 @@ spec:
   groups:
     - name: etcd
       rules:
+        # The second half finds a member that has no target any more, such as a pending pod, by the others' failures to reach it.
         - alert: etcdMembersDown
           expr: |
             max without (endpoint) (
-              sum without (instance, pod) (up{job=~".*etcd.*", job!~".*etcd-shadow.*"} == bool 0)
+              sum without (instance, pod) (up{job=~".*etcd.*", job!~".*etcd-shadow.*"} == bool 0) > 0
               or
               count without (To) (sum without (instance, pod) (rate(etcd_network_peer_sent_failures_total{job=~".*etcd.*"}[2m])) > 0.01)
-            ) > 0
+            )
           for: 20m
           labels: { severity: warning }
           annotations:
@@ -161,6 +162,16 @@ spec:
 
     - name: dolmen
       rules:
+        # No member is left to report the others, as when the pod of a sole member is pending.
+        - alert: etcdTargetsMissing
+          expr: |
+            max by (job) (max_over_time(up{job=~".*etcd.*", job!~".*etcd-shadow.*"}[1d])) unless on (job) up{job=~".*etcd.*"}
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: Prometheus no longer finds any member of an etcd cluster.
+            description: 'Cluster {{ $labels.job }}: all its scrape targets are gone. If you have removed the cluster, silence this alert; it ends after a day.'
+
         - alert: etcdQuotaMostlyUsed
           expr: |
             100 * etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*etcd.*"}
