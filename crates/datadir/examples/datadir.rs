@@ -53,7 +53,7 @@ fn main() {
         "import" => {
             let layout = dolmen_node::Layout::new(needed(1).as_ref(), None);
             let disk: Arc<dyn dolmen_env::Disk> = Arc::new(RealDisk);
-            dolmen_datadir::import(&disk, &ImportOptions::new(layout), &mut Stderr).map(|_| ()).map_err(Into::into)
+            dolmen_datadir::prepare(&disk, &ImportOptions::new(layout), &mut Stderr).map(|_| ()).map_err(Into::into)
         }
         other => panic!("{other}: see the head of the source for the words"),
     };

@@ -240,7 +240,7 @@ fn word_in(dir: &Path, path: &Path, quote: Quote<'_>) -> String {
     quote(&inside.unwrap_or(&path).to_string_lossy())
 }
 
-fn absolute(path: &Path) -> PathBuf {
+pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 

@@ -21,16 +21,16 @@ use serde_json::{Value, json};
 
 use crate::build_dir::{BuildDir, PlaceError, check_target};
 use crate::closed::{MemberError, OfflineMember, lock_member};
-use crate::conflict::Conflict;
 use crate::files::{DiskError, IoContext, Overlay, bucket, parent_of, write_db};
 use crate::import::append;
+use crate::legacy::misplaced::{Misplaced, Misplacement, misplaced};
 use crate::migrate::{STORAGE_VERSION, Version};
-use crate::misplaced::{Misplaced, Misplacement, misplaced};
 use crate::owner::{NewOwner, disk_of_member};
+use crate::refusal::{Admitted, Refusal};
 use crate::replace::{self, Operation, ReplaceError, Replaced, Replacement};
 use crate::report::{Level, Report};
 use crate::snap;
-use crate::state::{MemberFiles, State, examine};
+use crate::state::examine;
 
 /// Options of [`export`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,10 +61,8 @@ pub enum ExportError {
     Target { got: String },
     #[error("reading the log; if the WAL is in a separate directory, pass --wal-dir")]
     Wal(#[from] WalError),
-    #[error("the store is at index {applied}, but no log begins at or below that index: WAL files are missing")]
-    MissingLog { applied: Index },
     #[error(transparent)]
-    MissingData(Box<dolmen_node::StartError>),
+    Refused(#[from] Refusal),
     #[error(
         "the end of the log of {dir:?} is missing, as in a copy of a running member, so this member must not vote \
          in its cluster: make it a single-member cluster with `dolmen rescue`, start and stop it once, and then \
@@ -73,12 +71,6 @@ pub enum ExportError {
     Incomplete { dir: PathBuf },
     #[error("{}. `dolmen doctor` and a start of the member print the command that repairs this", .0.problem())]
     Misplaced(Misplaced),
-    #[error(
-        "{}. If an etcd was only started here by mistake, move that database away. Otherwise start Dolmen, which changes \
-         nothing, and prints the commands that keep one of the two",
-        .0.problem()
-    )]
-    Conflict(Box<Conflict>),
     #[error(
         "{dir:?} has a rescue that takes effect only at its next start, and an export would lack it: start and stop the \
          member once, and then export it"
@@ -91,8 +83,6 @@ pub enum ExportError {
     Resumed(Operation),
     #[error(transparent)]
     Replace(#[from] ReplaceError),
-    #[error("checking for an unfinished rescue")]
-    Marker(#[source] Box<StartError>),
     #[error("applying the log")]
     Apply(#[from] FatalError),
     #[error("reading the store")]
@@ -231,47 +221,28 @@ pub(crate) struct WithLog {
 /// Locks a member and reads its log. The store is opened only if both can be used, so a refusal changes nothing.
 pub(crate) fn open_with_log(disk: &Arc<dyn Disk>, layout: &Layout, config: Config) -> Result<WithLog, ExportError> {
     let lock = lock_member(&**disk, layout)?;
-    let missing_data = |error| ExportError::MissingData(Box::new(error));
-    let (applied, fault) = match examine(&**disk, layout, false)? {
-        State::Member(MemberFiles { stored, fault, .. }) => (stored, fault),
-        State::Conflict(conflict) => return Err(ExportError::Conflict(conflict)),
-        // The member's own log has writes that the visible one lacks, and it is not lost.
-        State::Covered(found) => return Err(ExportError::Misplaced(found)),
-        State::Empty | State::Etcd | State::CutOff { .. } => {
-            return Err(MemberError::NoMember { dir: parent_of(&layout.member).to_owned() }.into());
-        }
-        State::Replacing | State::LogElsewhere | State::DataElsewhere | State::Ready | State::TwoMembers => {
-            return Err(MemberError::Converting { dir: parent_of(&layout.member).to_owned() }.into());
-        }
-    };
+    let dir = parent_of(&layout.member).to_owned();
     if dolmen_revlog::is_absent(&**disk, &layout.store()) {
-        return Err(MemberError::NoMember { dir: parent_of(&layout.member).to_owned() }.into());
+        return Err(MemberError::NoMember { dir }.into());
     }
-    let is_incomplete = match fault {
-        // Reading the log tells why it is missing.
-        None | Some(StartError::MissingLog { .. }) => false,
-        Some(fault) if fault.is_incomplete_log() => true,
-        Some(StartError::Wal(error)) => return Err(error.into()),
-        Some(StartError::Machine(error)) => return Err(MemberError::Open(error).into()),
-        Some(fault) => return Err(missing_data(fault)),
+    let (applied, is_incomplete) = match examine(&**disk, layout, false)?.admit(layout, true)? {
+        Admitted::Member { stored, is_incomplete, .. } => (stored, is_incomplete),
+        Admitted::Empty | Admitted::Etcd => return Err(MemberError::NoMember { dir }.into()),
+        Admitted::Replacing | Admitted::Ready => return Err(MemberError::Converting { dir }.into()),
     };
-    let mut log =
-        Wal::read_ignoring_slots(&**disk, &layout.wal, applied)?.ok_or(ExportError::MissingLog { applied })?;
+    let missing_log = || Refusal::from(StartError::MissingLog { applied, dir: layout.wal.clone() });
+    let mut log = Wal::read_ignoring_slots(&**disk, &layout.wal, applied)?.ok_or_else(missing_log)?;
     if applied == Index::ZERO {
-        dolmen_node::check_empty_store(&**disk, layout, &log.snapshots).map_err(missing_data)?;
+        dolmen_node::check_empty_store(&**disk, layout, &log.snapshots).map_err(Refusal::from)?;
     }
     // The store was copied after the log, and holds more.
     if log.entries.last().is_some_and(|last| last.position().index < applied) {
         log.entries.clear();
     }
     // An interrupted rescue has already removed the WAL's slot files, which are the evidence that its end is missing.
-    let is_accepted = alone::has_accepted_incomplete_log(&**disk, layout).map_err(of_marker)?;
+    let is_accepted = alone::has_accepted_incomplete_log(&**disk, layout).map_err(Refusal::from)?;
     let member = OfflineMember::open(disk, layout, lock, config)?;
     Ok(WithLog { member, log, is_incomplete: is_incomplete || is_accepted })
-}
-
-fn of_marker(error: StartError) -> ExportError {
-    ExportError::Marker(Box::new(error))
 }
 
 /// Applies the entries that the store lacks, up to index `last`. The changes stay in memory, because the store's disk
@@ -319,8 +290,8 @@ impl Source {
             return Err(ExportError::Incomplete { dir: data_dir.to_owned() });
         }
         // That start removes the other members, and raises the revision.
-        if alone::is_forced_at_next_start(&**disk, &layout).map_err(of_marker)?
-            && (has_others || alone::pending_jump(&**disk, &layout).map_err(of_marker)?.is_some())
+        if alone::is_forced_at_next_start(&**disk, &layout).map_err(Refusal::from)?
+            && (has_others || alone::pending_jump(&**disk, &layout).map_err(Refusal::from)?.is_some())
         {
             return Err(ExportError::RescuePending { dir: data_dir.to_owned() });
         }

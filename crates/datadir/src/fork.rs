@@ -14,7 +14,7 @@ use prost::Message as _;
 
 use crate::export::{ExportError, WithLog, apply, open_with_log};
 use crate::files::{IoContext, rename, write_db};
-use crate::misplaced::has_attached_disk;
+use crate::legacy::misplaced::has_attached_disk;
 use crate::replace::{self, Operation, ReplaceError, Replacement};
 use crate::report::Report;
 use crate::restore::{RestoreError, RestoreOptions};

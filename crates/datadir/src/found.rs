@@ -81,16 +81,17 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, Im
         }
     }
     let mark = last_mark.position().index;
+    let mismatch = |what| ImportError::Mismatch { path: path.clone(), applied, what };
     if mark > applied {
-        return Err(ImportError::Behind { path, applied, mark });
+        return Err(mismatch(format!("the log's snapshot is at {mark}")));
     }
     let last = log.entries.last().map_or(mark, |entry| entry.position().index);
     if applied > last {
-        return Err(ImportError::Ahead { path, applied, last });
+        return Err(mismatch(format!("the log ends at {last}")));
     }
     let log_term = term_at(&log, &last_mark, applied);
     if applied > Index::ZERO && term > Term::ZERO && log_term != term {
-        return Err(ImportError::Terms { path, applied, term, log_term });
+        return Err(mismatch(format!("that entry has term {term} in the database and term {log_term} in the log")));
     }
     let file = snap::read(disk, &layout.snap(), last_mark.position()).doing("read", &layout.snap())?;
     let snapshot = file.unwrap_or_else(|| {
@@ -202,7 +203,7 @@ fn refuse_unsupported(found: &EtcdMember) -> Result<(), ImportError> {
                 change.map_err(|error| ImportError::Entry { index, what: error.to_string() })?;
             }
             Ok(EntryType::EntryConfChangeV2) => {
-                return Err(ImportError::Kind { index, kind: "joint configuration change" });
+                return Err(ImportError::Entry { index, what: "it is a joint configuration change".to_owned() });
             }
             Err(_) => {
                 return Err(ImportError::Entry { index, what: format!("unknown type {}", entry.r#type) });

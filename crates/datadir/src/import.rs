@@ -1,4 +1,4 @@
-//! Prepares a directory for a start: refuses it, or converts it if it is etcd's. [`crate::examine`] decides which.
+//! Converts the directory of an etcd member into one of Dolmen.
 //!
 //! etcd's files are locked and only read, while store and log are built beside them. Then [`crate::replace`] exchanges
 //! the two, and keeps etcd's files unchanged in `member.etcd`. If the process is killed before that has begun, the next
@@ -9,30 +9,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dolmen_bolt::{Source, TRAILER_LEN, has_trailer};
-use dolmen_env::{Disk, DiskFile, DiskLock, OpenMode};
+use dolmen_env::{Disk, DiskFile, OpenMode};
 use dolmen_machine::MembersError;
 use dolmen_mvcc::{OpenError, RestoreError, Store};
-use dolmen_node::{Layout, StartError, alone};
+use dolmen_node::Layout;
 use dolmen_proto::raftpb::{Entry, HardState};
 use dolmen_proto::walpb;
 use dolmen_revlog::{Log, Options};
-use dolmen_types::{Index, NEVER_COMPACTED, Term, error_chain, hex_id};
+use dolmen_types::{Index, NEVER_COMPACTED, error_chain, hex_id};
 use dolmen_wal::{Location, Metadata, Wal, WalError, WalOptions};
 use serde_json::json;
 
-use crate::conflict::Conflict;
 use crate::copies::{Imported, remove_imported};
-use crate::files::{DiskError, IoContext, rename};
+use crate::files::{DiskError, IoContext};
 use crate::found::{self, EtcdMember};
+use crate::legacy::ready::{self, ReadyPaths};
 use crate::migrate::Version;
-use crate::misplaced::{Misplaced, record_sound_import};
-use crate::ready::{self, ReadyPaths};
 use crate::replace::{self, Operation, ReplaceError, Replaced, Replacement};
 use crate::report::{Level, Report};
-use crate::state::{MemberFiles, State, examine};
 use crate::{build_dir, restore, restored};
 
-/// Options of [`import`].
+/// Options of [`crate::prepare`].
 #[derive(Clone, Debug)]
 pub struct ImportOptions {
     pub layout: Layout,
@@ -66,17 +63,9 @@ impl ImportOptions {
     }
 }
 
-/// Why a directory is refused, or was not imported. Nothing in it was changed.
+/// Why etcd's files were not imported. They are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    #[error(transparent)]
-    Member(Box<StartError>),
-    #[error("{}", .0.problem())]
-    Conflict(Box<Conflict>),
-    #[error("{}", .0.problem())]
-    Covered(Misplaced),
-    #[error("{} is in use by an etcd process: stop it first", path.display())]
-    Locked { path: PathBuf },
     #[error("reading etcd's log; if the WAL is in a separate directory, pass --wal-dir")]
     Wal(#[from] WalError),
     #[error(
@@ -109,33 +98,16 @@ pub enum ImportError {
         path.display(), wal.display(), unused.display()
     )]
     TwoLogs { path: PathBuf, wal: PathBuf, unused: PathBuf },
+    #[error("{} has applied index {applied}, but {what}: the database and the log do not belong together", path.display())]
+    Mismatch { path: PathBuf, applied: Index, what: String },
     #[error(
-        "{} has applied index {applied}, behind the log's snapshot at {mark}: the database and the log do not \
-         belong together",
-        path.display()
+        "log entry {index} is not applied yet, and this release cannot apply it: {what}. Start etcd once more and stop it \
+         cleanly, so that it applies its log"
     )]
-    Behind { path: PathBuf, applied: Index, mark: Index },
-    #[error(
-        "{} has applied index {applied}, but the log ends at {last}: the database and the log do not belong together",
-        path.display()
-    )]
-    Ahead { path: PathBuf, applied: Index, last: Index },
-    #[error(
-        "{} has applied index {applied} of term {term}, but the log has that entry in term {log_term}: the \
-         database and the log do not belong together",
-        path.display()
-    )]
-    Terms { path: PathBuf, applied: Index, term: Term, log_term: Term },
-    #[error(
-        "log entry {index}, not yet applied, is a request of kind {kind}, which this release cannot apply: start etcd \
-         once more and stop it cleanly, so that it applies its log"
-    )]
-    Kind { index: Index, kind: &'static str },
-    #[error("log entry {index}, not yet applied, cannot be read: {what}; start etcd once more and stop it cleanly")]
     Entry { index: Index, what: String },
     #[error(
         "cannot determine the members: {0}. Start etcd on this directory with --snapshot-count=1, write two keys, stop it, \
-         and start Dolmen again; if etcd does not start, replace the member with an empty one"
+         and start Dolmen again; if etcd does not start, replace the member if the others have a quorum"
     )]
     Members(MembersError),
     #[error(
@@ -150,92 +122,14 @@ pub enum ImportError {
     Log(#[from] dolmen_revlog::Error),
     #[error("building the store")]
     Open(#[from] OpenError),
-    #[error(
-        "cannot finish the import by renaming {} to {}, which already exists: remove one of the two directories",
-        ready.display(), member.display()
-    )]
-    Both { ready: PathBuf, member: PathBuf },
-    #[error(
-        "a restore into {} was interrupted: restore again, or move {} away to start without that data",
-        dir.display(), part.display()
-    )]
-    CutOff { dir: PathBuf, part: PathBuf },
     #[error(transparent)]
     Replace(#[from] ReplaceError),
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-impl From<StartError> for ImportError {
-    fn from(error: StartError) -> Self {
-        Self::Member(Box::new(error))
-    }
-}
-
-/// Refuses a directory that a member must not start on, and imports etcd's files if it has those; `None` if it has not.
-/// Call this before anything else accesses the member's directory.
-///
-/// # Errors
-/// See [`ImportError`]. No file has changed, unless a committed replacement was finished first, or the disk fails.
-pub fn import(
-    disk: &Arc<dyn Disk>,
-    options: &ImportOptions,
-    report: &mut dyn Report,
-) -> Result<Option<Imported>, ImportError> {
-    let layout = &options.layout;
-    let db = layout.snap().join("db");
-    // The files of a running server would change while they are read. These locks create no file.
-    let is_there = |path: &Path| disk.exists(path).unwrap_or(false);
-    let own_lock = is_there(&layout.member.join("LOCK")).then(|| dolmen_node::lock(&**disk, layout)).transpose()?;
-    let etcd_lock = is_there(&db).then(|| lock(&**disk, &db)).transpose()?;
-    let state = examine(&**disk, layout, options.is_unsynced)?;
-    drop(own_lock);
-
-    let ReadyPaths { data_dir, member, ready, .. } = ReadyPaths::new(layout);
-    let wal = layout.wal.clone();
-    match state {
-        State::Covered(found) => Err(ImportError::Covered(found)),
-        State::Conflict(conflict) => Err(ImportError::Conflict(conflict)),
-        // Otherwise the server would start empty, although someone has begun to restore a snapshot.
-        State::CutOff { part } => Err(ImportError::CutOff { dir: data_dir, part }),
-        State::TwoMembers => Err(ImportError::Both { ready, member }),
-        State::LogElsewhere => Err(ReplaceError::LogElsewhere { wal, work: member.join(replace::WORK_DIR) }.into()),
-        State::DataElsewhere => Err(ReplaceError::DataElsewhere { wal, member }.into()),
-        State::Ready | State::Replacing => {
-            drop(etcd_lock);
-            let copy = match state {
-                State::Ready => Some(ready::install(&**disk, layout)?),
-                _ => replace::resume(&**disk, layout)?.filter(|it| it.operation == Operation::Import).map(|it| it.copy),
-            };
-            let finished = copy.and_then(|copy| log_imported(copy, report));
-            Ok(import(disk, options, report)?.or(finished))
-        }
-        State::Empty => remove_leftovers(&**disk, layout).map(|()| None),
-        State::Etcd => convert(disk, options, report).inspect(|_| record_sound_import(&**disk, layout)),
-        State::Member(MemberFiles { fault, has_unused_database, .. }) => {
-            if let Some(fault) = fault {
-                let accepts_loss =
-                    options.may_be_copy || alone::accepts_loss(&**disk, layout, options.forces_new_cluster)?;
-                if !(accepts_loss && fault.is_incomplete_log()) {
-                    return Err(fault.into());
-                }
-            }
-            remove_leftovers(&**disk, layout)?;
-            record_sound_import(&**disk, layout);
-            if has_unused_database {
-                let unused = db.with_file_name("db.unused");
-                rename(&**disk, &db, &unused)?;
-                let text =
-                    "etcd was started on this member's data and never served clients; its database was moved aside";
-                report.log(Level::Warn, text, &[("path", json!(unused.display().to_string()))]);
-            }
-            Ok(None)
-        }
-    }
-}
-
 /// Removes what operations have left that were interrupted before their commit.
-fn remove_leftovers(disk: &dyn Disk, layout: &Layout) -> Result<(), ImportError> {
+pub(crate) fn remove_leftovers(disk: &dyn Disk, layout: &Layout) -> Result<(), ReplaceError> {
     // What a command of root has left does not keep the member from starting.
     let _best_effort = build_dir::remove_unfinished(disk, layout);
     ready::remove_unused_imports(disk, layout)?;
@@ -244,7 +138,7 @@ fn remove_leftovers(disk: &dyn Disk, layout: &Layout) -> Result<(), ImportError>
 }
 
 /// Replaces etcd's files, whose lock the caller holds.
-fn convert(
+pub(crate) fn import(
     disk: &Arc<dyn Disk>,
     options: &ImportOptions,
     report: &mut dyn Report,
@@ -331,7 +225,7 @@ fn has_wrong_hash(file: &dyn DiskFile) -> io::Result<bool> {
 }
 
 /// Reports the folders of the `copy` that has etcd's files. `None` if there were no such files.
-fn log_imported(copy: Vec<PathBuf>, report: &mut dyn Report) -> Option<Imported> {
+pub(crate) fn log_imported(copy: Vec<PathBuf>, report: &mut dyn Report) -> Option<Imported> {
     let shown = copy.iter().map(|dir| json!(dir.display().to_string()));
     let fields: Vec<_> = ["etcd-files", "etcd-log"].into_iter().zip(shown).collect();
     let aside = copy.into_iter().next()?;
@@ -355,17 +249,9 @@ fn is_verified(
     verified.is_ok()
 }
 
-/// Whether there is a complete member that [`import`] has yet to move into place.
+/// Whether there is a complete member that [`crate::prepare`] has yet to move into place.
 pub(crate) fn is_import_pending(disk: &dyn Disk, layout: &Layout) -> io::Result<bool> {
     Ok(disk.exists(&ReadyPaths::new(layout).ready)? || replace::is_committed(disk, layout)?)
-}
-
-/// Locks the database against etcd.
-fn lock(disk: &dyn Disk, db: &Path) -> Result<DiskLock, ImportError> {
-    match disk.lock(db) {
-        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(ImportError::Locked { path: db.to_owned() }),
-        lock => Ok(lock.doing("lock", db)?),
-    }
 }
 
 /// Creates store and log in `new`.

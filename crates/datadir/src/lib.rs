@@ -11,7 +11,8 @@
 //! * [`Target::stage`]: builds the member of a new cluster from a [`SnapshotFile`] or a repository, in etcd's files or in
 //!   Dolmen's. [`restore`] does so as `etcdutl snapshot restore`.
 //! * [`examine`]: says what a directory is, as a [`State`], without changing it.
-//! * [`import`]: acts on that at startup. It refuses the directory, or converts etcd's files and moves them aside.
+//! * [`State::admit`]: decides whether a member may start on it, and otherwise returns the [`Refusal`].
+//! * [`prepare`]: acts on that at startup. If the directory is etcd's, it converts the files and moves them aside.
 //! * [`export`]: converts a Dolmen member's directory into one that etcd can start from; [`export_in_place`] puts that
 //!   in the member's place.
 //! * [`revert`]: puts the files back that an import has moved aside.
@@ -48,11 +49,12 @@ mod files;
 mod fork;
 mod found;
 mod import;
+mod legacy;
 mod migrate;
-mod misplaced;
 mod open_file;
 mod owner;
-mod ready;
+mod prepare;
+mod refusal;
 mod removed;
 mod replace;
 mod report;
@@ -78,13 +80,17 @@ pub use counters::Counters;
 pub use defragment::{DefragmentError, defragment, defragment_on, is_member};
 pub use dolmen_machine::Member;
 pub use dolmen_node::Layout;
+pub use dolmen_node::alone::accepts_loss;
 pub use export::{ExportError, ExportOptions, InPlaceOptions, export, export_in_place, export_in_place_on, export_on};
 pub use files::DiskError;
 pub use fork::{ForkError, StoredPeers, fork, install_fork, stored_peers};
-pub use import::{ImportError, ImportOptions, import};
+pub use import::{ImportError, ImportOptions};
+pub use legacy::Legacy;
+pub use legacy::misplaced::{Misplaced, Misplacement, former_mount_point, has_attached_disk, misplaced};
 pub use migrate::{MigrateError, MigrateOptions, Version, migrate, migrate_on};
-pub use misplaced::{Misplaced, Misplacement, former_mount_point, has_attached_disk, misplaced};
 pub use owner::{disk_of_member, is_system_account};
+pub use prepare::prepare;
+pub use refusal::{Admitted, EXIT_DATA, Fix, Refusal, RefusalReason, os_error};
 pub use removed::{remove_unused_files, set_aside};
 pub use replace::{Operation, ReplaceError, Replaced};
 pub use report::{Level, Report, Silent};

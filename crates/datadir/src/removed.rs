@@ -8,7 +8,7 @@ use dolmen_node::Layout;
 
 use crate::copies::{Program, names_in};
 use crate::files::{DiskError, IoContext, remove_dir, remove_entry, rename, sync_parent};
-use crate::misplaced::has_attached_disk;
+use crate::legacy::misplaced::has_attached_disk;
 use crate::replace::{self, MEMBER_FILES, Operation, ReplaceError, Replacement, is_log_file};
 
 /// Moves the files of a member that has left its cluster away, and deletes those that were moved away before; atomic,

@@ -36,7 +36,7 @@ use dolmen_wal::{Wal, WalError};
 
 use crate::copies::{Program, names_in};
 use crate::files::{DiskError, IoContext, parent_of, remove_dir, rename};
-use crate::misplaced::CHECKED;
+use crate::legacy::misplaced::CHECKED;
 
 pub(crate) const WORK_DIR: &str = "dolmen.replacing";
 pub(crate) const COMMITTED_DIR: &str = "ffffffffffffffff-0000000000000000.wal";

@@ -34,7 +34,7 @@ use crate::restore::{self, RestoreError, RestoreOptions};
 /// The files that a restore writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Those of etcd, which Dolmen [imports](crate::import()) at its first start.
+    /// Those of etcd, which Dolmen [imports](crate::prepare()) at its first start.
     Etcd,
     /// The same store and log as after that import. The data is written only once.
     Store,

@@ -1,18 +1,16 @@
 //! Finds out what a data directory is, without locking or changing a file. A start, doctor and the offline tools all act
 //! on this one answer. `docs/internals/formats/directory.md` has the table of the states.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use dolmen_env::Disk;
-use dolmen_node::{Layout, StartError, alone};
+use dolmen_node::{Layout, StartError};
 use dolmen_types::Index;
-use dolmen_wal::WalError;
 
 use crate::build_dir;
 use crate::conflict::Conflict;
 use crate::files::{DiskError, IoContext};
-use crate::misplaced::{Misplaced, Misplacement, misplaced};
-use crate::ready::{self, ReadyPaths};
+use crate::legacy::{self, Legacy};
 use crate::replace::{self, Progress};
 use crate::stray;
 use crate::vacant::has_member;
@@ -28,8 +26,8 @@ pub enum State {
     Member(MemberFiles),
     /// Dolmen's store, and a database of etcd that may be what the operator wants to serve.
     Conflict(Box<Conflict>),
-    /// A mount covers the member's log.
-    Covered(Misplaced),
+    /// What a release up to 0.4.0 has left.
+    Legacy(Legacy),
     /// A restore was interrupted before its member was complete. `part` is what it has left.
     CutOff { part: PathBuf },
     /// An import, export, revert or restore is committed, and only its renames are missing.
@@ -38,10 +36,6 @@ pub enum State {
     LogElsewhere,
     /// Such an operation is committed in the log directory, and its data is not in the data directory.
     DataElsewhere,
-    /// A release up to 0.4.0 has built a complete member in `member.imported`, and there is no `member`.
-    Ready,
-    /// `member.imported` and `member` may both have data.
-    TwoMembers,
 }
 
 /// The files of a Dolmen member.
@@ -55,44 +49,19 @@ pub struct MemberFiles {
     pub has_unused_database: bool,
 }
 
-impl State {
-    /// Why a start would refuse the content of a Dolmen member's log. `has_flag`: it has `--force-new-cluster`.
-    pub fn log_fault(&self, disk: &dyn Disk, layout: &Layout, has_flag: bool) -> Option<&StartError> {
-        let Self::Member(MemberFiles { fault: Some(fault), .. }) = self else { return None };
-        let is_damaged = matches!(
-            fault,
-            StartError::Wal(WalError::Corrupt { .. }) | StartError::MissingLog { .. } | StartError::Disagree { .. }
-        );
-        let is_accepted = fault.is_incomplete_log() && alone::accepts_loss(disk, layout, has_flag).unwrap_or(false);
-        ((is_damaged || fault.is_wrong_log()) && !is_accepted).then_some(fault)
-    }
-}
-
 /// Reads the store's active file and the end of the log. The answer holds only while no server runs on the directory.
 /// `is_unsynced`: the member runs with `--unsafe-no-fsync`.
 ///
 /// # Errors
 /// A directory cannot be read.
 pub fn examine(disk: &dyn Disk, layout: &Layout, is_unsynced: bool) -> Result<State, DiskError> {
-    let exists = |path: &Path| disk.exists(path).doing("stat", path);
-    if let Some(found) = misplaced(disk, layout).filter(|found| found.kind == Misplacement::Covered) {
-        return Ok(State::Covered(found));
+    if let Some(found) = legacy::examine(disk, layout)? {
+        return Ok(State::Legacy(found));
     }
     if let Some(part) = build_dir::unfinished(disk, layout).into_iter().next()
         && !has_member(disk, layout).doing("read", &layout.member)?
     {
         return Ok(State::CutOff { part });
-    }
-    let (db, has_store) = (layout.snap().join("db"), !dolmen_revlog::is_absent(disk, &layout.store()));
-    let ready = ReadyPaths::new(layout).ready;
-    if exists(&ready)? {
-        if !exists(&layout.member)? {
-            return Ok(State::Ready);
-        }
-        // Beside etcd's files, an import that was never used is repeated: etcd may have changed them since.
-        if has_store || !exists(&db)? || !ready::is_unused_import(disk, &ready)? {
-            return Ok(State::TwoMembers);
-        }
     }
     match replace::progress(disk, layout)? {
         Progress::Committed => return Ok(State::Replacing),
@@ -100,7 +69,9 @@ pub fn examine(disk: &dyn Disk, layout: &Layout, is_unsynced: bool) -> Result<St
         Progress::DataElsewhere => return Ok(State::DataElsewhere),
         Progress::Uncommitted | Progress::None => {}
     }
-    let has_database = exists(&db)?;
+    let db = layout.snap().join("db");
+    let has_database = disk.exists(&db).doing("stat", &db)?;
+    let has_store = !dolmen_revlog::is_absent(disk, &layout.store());
     if !has_store && has_database {
         return Ok(State::Etcd);
     }

@@ -22,12 +22,23 @@ use dolmen_proto::raftpb::{Entry, EntryType};
 use dolmen_types::{Index, LogPosition, MemberId, Revision, Term};
 use dolmen_wal::Wal;
 use prost::Message as _;
+use serde_json::json;
 
-use crate::files::FileReader;
+use crate::files::{DiskError, FileReader, rename};
+use crate::report::{Level, Report};
 
 /// Whether both proofs exist for `snap/db`, beside a store that has applied `stored`.
 pub(crate) fn is_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> bool {
     prove_unused(disk, layout, stored).unwrap_or(false)
+}
+
+/// Renames a database that [`is_unused`].
+pub(crate) fn set_aside(disk: &dyn Disk, layout: &Layout, report: &mut dyn Report) -> Result<(), DiskError> {
+    let unused = layout.snap().join("db.unused");
+    rename(disk, &layout.snap().join("db"), &unused)?;
+    let text = "etcd was started on this member's data and never served clients; its database was moved aside";
+    report.log(Level::Warn, text, &[("path", json!(unused.display().to_string()))]);
+    Ok(())
 }
 
 /// `None` if a file cannot be read.

@@ -55,8 +55,8 @@ extern "C" fn on_sigbus(_: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc
             write_stderr(b"unknown file name");
         }
         write_stderr(
-            b"; check the disk and whether another process writes to the data directory, then restore the directory \
-              from a backup, or remove the member from its cluster and add it again with an empty one\n",
+            b"; check the disk and whether another process writes to the data directory, then replace the member if \
+              the others have a quorum, or else restore a backup\n",
         );
         libc::_exit(EXIT_CODE.load(Ordering::Relaxed));
     }

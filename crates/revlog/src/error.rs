@@ -12,8 +12,8 @@ pub enum Error {
 
     /// Durable data is no longer as it was written.
     #[error(
-        "{}: damaged at byte {offset}: {what}; do not start this member on these files: restore the directory from a \
-         backup, or remove the member from its cluster and add it again with an empty directory",
+        "{}: damaged at byte {offset}: {what}; do not start this member on these files: replace the member if the \
+         others have a quorum, or else restore a backup",
         file.display()
     )]
     Corrupt { file: PathBuf, offset: u64, what: String },
@@ -21,7 +21,7 @@ pub enum Error {
     /// A record that cannot be read or does not match its checksum.
     #[error(
         "{}: the record of revision {}.{} at byte {offset} cannot be read or does not match its checksum; the member must \
-         fetch it again from a peer, or be removed from its cluster and added with an empty directory",
+         fetch it again from a peer, or be replaced if the others have a quorum",
         file.display(), revision.main, revision.sub
     )]
     Record { file: PathBuf, offset: u64, revision: Revision },
@@ -44,8 +44,7 @@ pub enum Error {
 
     /// A file named in the MANIFEST, or the MANIFEST itself, does not exist.
     #[error(
-        "{}: missing; restore the directory from a backup, or remove the member from its cluster and add it \
-         again with an empty data directory",
+        "{}: missing; replace the member if the others have a quorum, or else restore a backup",
         file.display()
     )]
     Missing { file: PathBuf },

@@ -24,9 +24,7 @@ pub enum WalError {
     /// [`crate::Wal::is_incomplete`].
     #[error(
         "the log is damaged: {} at offset {offset}: {what}; entries from index {index} on were durable and may have been \
-         acknowledged, so this member must not vote or serve from what is left; keep the file for inspection, then remove \
-         the member from the cluster and add it again with an empty data directory, or restore its data directory from a \
-         backup if no other member holds the data{}",
+         acknowledged, so this member must not vote or serve from what is left; keep the file for inspection{}",
         file.display(),
         if *is_incomplete { RESCUE } else { "" }
     )]
@@ -36,8 +34,7 @@ pub enum WalError {
     #[error(
         "the log in {} is not the one that this member has written: {what}. It may lack votes and acknowledged writes, \
          so this member must not start from it. Check that the right disk is mounted or linked there. If the member's \
-         own log is lost, remove the member from the cluster and add it again with an empty data directory; without a \
-         quorum, run `dolmen rescue DATA_DIR`{}",
+         own log is lost and the cluster has no quorum, run `dolmen rescue DATA_DIR`{}",
         dir.display(),
         if *may_be_outdated { OUTDATED } else { "" }
     )]
@@ -67,8 +64,7 @@ pub enum WalError {
     /// The slot files (`acked-0`, `acked-1`) record the durable position of a log that no longer exists.
     #[error(
         "{} is gone, but this member had a durable log up to index {index}: a new log here would forget its votes and \
-         acknowledged writes; bring the directory back, or remove the member from the cluster and start it again with \
-         an empty data directory",
+         acknowledged writes; bring the directory back",
         dir.display()
     )]
     Vanished { dir: PathBuf, index: Index },

@@ -11,7 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use common::{SEGMENT, content, disk_of, options, put};
 use dolmen_bolt::{MemorySource, TRAILER_LEN};
-use dolmen_datadir::{ImportOptions, RestoreOptions, Silent, import, restore_on};
+use dolmen_datadir::{ImportOptions, RestoreOptions, Silent, prepare, restore_on};
 use dolmen_env::SimDisk;
 use dolmen_node::Layout;
 
@@ -42,7 +42,7 @@ fn restored(file: &[u8], skip_hash_check: bool) -> Option<(MemorySource, bool)> 
     let found = content(&*disk, Path::new("/d/member/snap/db")).expect("a sound database");
     let layout = Layout::new(Path::new("/d"), None);
     let to = ImportOptions { wal: SEGMENT, ..ImportOptions::new(layout) };
-    let imported = import(&disk, &to, &mut Silent).is_ok();
+    let imported = prepare(&disk, &to, &mut Silent).is_ok();
     Some((found, imported))
 }
 

@@ -12,7 +12,7 @@ use common::{PEER, SEGMENT, content, disk_of, options, put, snapshot_of};
 use dolmen_bolt::MemorySource;
 use dolmen_datadir::{
     BranchOptions, ExportOptions, ImportError, ImportOptions, MigrateOptions, Moment, RestoreOptions, Silent,
-    branch_on, defragment_on, export_on, import, migrate_on, remove_imported, restore_on,
+    branch_on, defragment_on, export_on, migrate_on, prepare, remove_imported, restore_on,
 };
 use dolmen_env::{Disk, Fault, Mono, PowerLoss, SimDisk};
 use dolmen_machine::{Machine, Member, conf_state_json};
@@ -103,8 +103,8 @@ fn a_restored_database_without_its_snap_file_is_not_imported_with_a_founders_log
     common::as_written_by_etcd(&*disk, &dir);
 
     let before = files(&sim, Path::new("/d"));
-    let refused = import(&disk, &import_options(layout()), &mut Silent);
-    assert!(matches!(refused, Err(ImportError::EarlierLog { .. })), "{refused:?}");
+    let refused = prepare(&disk, &import_options(layout()), &mut Silent);
+    assert!(matches!(common::cause(&refused), Some(ImportError::EarlierLog { .. })), "{refused:?}");
     assert_eq!(files(&sim, Path::new("/d")), before);
 }
 
@@ -164,7 +164,7 @@ fn slots_that_have_outlived_their_log_do_not_make_an_import_refuse() {
     for slot in ["acked-0", "acked-1"] {
         sim.rename(&Path::new("/logs/ours").join(slot), &Path::new("/logs").join(slot)).expect("a good disk");
     }
-    import(&disk, &import_options(layout.clone()), &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &import_options(layout.clone()), &mut Silent).expect("imports").expect("something to import");
     check_imported(&disk, &layout);
 }
 
@@ -178,7 +178,7 @@ fn an_import_leaves_alone_what_is_not_etcds_in_a_log_directory() {
     put(&*disk, "/w/0000000000000000-0000000000000000.wal.broken", b"etcd's");
     disk.create_dir_all(Path::new("/w/dolmen")).expect("a good disk");
     put(&*disk, "/w/dolmen/0000000000000000-0000000000000000.wal", b"ours");
-    import(&disk, &import_options(layout.clone()), &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &import_options(layout.clone()), &mut Silent).expect("imports").expect("something to import");
     let aside = disk.read_dir(Path::new("/w/member.etcd")).expect("a good disk");
     assert_eq!(aside, ["0000000000000000-0000000000000000.wal", "0000000000000000-0000000000000000.wal.broken"]);
     remove_imported(&*disk, &layout, None).expect("a good disk");
@@ -213,7 +213,7 @@ fn a_restore_changes_what_belongs_to_the_cluster_and_nothing_else() {
     assert_eq!(content(&*disk, Path::new("/d/member/snap/db")), Some(wanted));
 
     // The restored directory can be imported: the bumped revision is both the current and the compact revision.
-    import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
     let machine = machine(&disk, &layout().store());
     assert_eq!((machine.store().revision(), machine.store().compact_revision()), (1021, Some(1021)));
 
@@ -284,17 +284,17 @@ fn an_interrupted_import_is_repeated_or_completed() {
         let segment = "0000000000000000-0000000000000000.wal";
         let log = disk.read(&layout.wal.join(segment)).expect("reads");
         let options = import_options(layout.clone());
-        let imported = |disk: &SimDisk| import(&disk_of(disk), &options, &mut Silent).is_ok();
+        let imported = |disk: &SimDisk| prepare(&disk_of(disk), &options, &mut Silent).is_ok();
         stop_everywhere(&start, imported, |sim, at| {
             let disk = disk_of(sim);
-            import(&disk, &options, &mut Silent).unwrap_or_else(|error| panic!("{at}: {error:?}"));
+            prepare(&disk, &options, &mut Silent).unwrap_or_else(|error| panic!("{at}: {error:?}"));
             check_imported(&disk, &layout);
             assert_eq!(disk.read_dir(Path::new("/d")).expect("reads"), ["member", "member.etcd"], "{at}");
             let aside = Path::new("/d/member.etcd");
             assert_eq!(disk.read(&aside.join("snap/db")).expect("reads"), db, "{at}: unharmed");
             let moved = if wal_dir.is_some() { PathBuf::from("/w/member.etcd") } else { aside.join("wal") };
             assert_eq!(disk.read(&moved.join(segment)).expect("reads"), log, "{at}: unharmed");
-            let second = import(&disk, &options, &mut Silent).expect("nothing more to do");
+            let second = prepare(&disk, &options, &mut Silent).expect("nothing more to do");
             assert_eq!(second, None, "{at}");
         });
     }
@@ -304,7 +304,7 @@ fn an_interrupted_import_is_repeated_or_completed() {
 fn what_an_import_has_moved_aside_blocks_no_restore() {
     let disk = disk_of(&etcds_directory(3));
     for _ in 0..2 {
-        import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
+        prepare(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
         restore_on(&disk, &options(), SEGMENT, &mut Silent).expect_err("a member is there");
         disk.remove_dir_all(Path::new("/d/member")).expect("removes");
         restore_on(&disk, &options(), SEGMENT, &mut Silent).expect("restores");
@@ -316,7 +316,7 @@ fn what_an_import_has_moved_aside_blocks_no_restore() {
 fn an_export_has_the_committed_entries_and_can_be_imported() {
     let sim = etcds_directory(7);
     let disk = disk_of(&sim);
-    import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
     let migration = MigrateOptions { data_dir: "/d".into(), target_version: "3.6".into(), force: false };
     let refused = migrate_on(&*disk, &migration, &mut Silent).expect_err("no etcd's").to_string();
     assert!(refused.contains("etcdutl export"), "{refused}");
@@ -340,7 +340,7 @@ fn an_export_has_the_committed_entries_and_can_be_imported() {
 
     // A sole member at 3.7 is exported as 3.6, from which both releases start.
     let newer = import_options(Layout::new(Path::new("/f"), None));
-    import(&disk, &newer, &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &newer, &mut Silent).expect("imports").expect("something to import");
     let sole = ExportOptions { data_dir: "/f".into(), wal_dir: None, to: "/g".into(), target_version: None };
     export_on(&disk, &sole, SEGMENT, &mut Silent).expect("exports");
     let found = content(&*disk, Path::new("/g/member/snap/db")).expect("a database");
@@ -349,7 +349,7 @@ fn an_export_has_the_committed_entries_and_can_be_imported() {
 
     // Import the export again.
     let again = Layout::new(Path::new("/e"), None);
-    import(&disk, &import_options(again.clone()), &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &import_options(again.clone()), &mut Silent).expect("imports").expect("something to import");
     assert_eq!(machine(&disk, &again.store()).store().revision(), 23);
 }
 
@@ -357,7 +357,7 @@ fn an_export_has_the_committed_entries_and_can_be_imported() {
 fn member_with_history() -> SimDisk {
     let sim = etcds_directory(7);
     let disk = disk_of(&sim);
-    import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
     let mut machine = machine(&disk, &layout().store());
     let put = |key: &'static str, value: &'static str| InternalRaftRequest {
         put: Some(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }),
@@ -456,7 +456,7 @@ fn a_branch_is_atomic_and_leaves_the_original_unchanged() {
 #[test]
 fn a_members_store_is_the_same_when_it_is_defragmented() {
     let disk = disk_of(&etcds_directory(7));
-    import(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
+    prepare(&disk, &import_options(layout()), &mut Silent).expect("imports").expect("something to import");
     let before = machine(&disk, &layout().store()).store().reader().hash_kv(0).expect("sound");
     let (was, is) = defragment_on(&disk, Path::new("/d")).expect("defragments");
     assert!(is.total_bytes <= was.total_bytes && is.live_bytes == was.live_bytes, "{was:?} {is:?}");
@@ -467,15 +467,15 @@ fn a_members_store_is_the_same_when_it_is_defragmented() {
 
 #[test]
 fn an_import_names_the_unsupported_data_that_it_refuses() {
-    let refused = |prepare: &dyn Fn(&mut MemorySource)| {
+    let refused = |change: &dyn Fn(&mut MemorySource)| {
         let sim = SimDisk::new(9);
         let disk = disk_of(&sim);
         let mut database = database();
-        prepare(&mut database);
+        change(&mut database);
         put(&*disk, "/s.db", &snapshot_of(&database));
         restore_on(&disk, &options(), SEGMENT, &mut Silent).expect("restores");
         let before = disk.read(Path::new("/d/member/snap/db")).expect("reads");
-        let error = import(&disk, &import_options(layout()), &mut Silent).expect_err("refused");
+        let error = prepare(&disk, &import_options(layout()), &mut Silent).expect_err("refused");
         assert_eq!(disk.read(Path::new("/d/member/snap/db")).expect("reads"), before, "untouched");
         error.to_string()
     };
@@ -497,9 +497,10 @@ fn an_import_names_the_unsupported_data_that_it_refuses() {
     wal.append(Some(&HardState { term: 3, vote: 0, commit: 2 }), &[joint]).expect("appends");
     wal.close().expect("closes");
     common::as_written_by_etcd(&*disk, dir);
-    let error = import(&disk, &import_options(layout()), &mut Silent).expect_err("refused");
-    let ImportError::Kind { index, kind } = error else { panic!("{error}") };
-    assert_eq!((index, kind), (Index::new(2), "joint configuration change"));
+    let refused = prepare(&disk, &import_options(layout()), &mut Silent);
+    let Some(ImportError::Entry { index, what }) = common::cause(&refused) else { panic!("{refused:?}") };
+    assert_eq!(*index, Index::new(2));
+    assert!(what.contains("joint configuration change"), "{what}");
 }
 
 #[test]

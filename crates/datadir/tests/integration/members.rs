@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_datadir::{ImportError, ImportOptions, Silent, import};
+use dolmen_datadir::{ImportError, ImportOptions, Refusal, Silent, prepare};
 use dolmen_env::{Disk, Mono, SimDisk};
 use dolmen_machine::{ConfChangeContext, Machine, Member, MembersError, Membership, Op, conf_state_json};
 use dolmen_node::Layout;
@@ -17,7 +17,7 @@ use dolmen_wal::{Metadata, Wal};
 use prost::Message;
 use prost::encoding::{bool, string};
 
-use crate::common::{SEGMENT, disk_of, put, snapshot_of};
+use crate::common::{SEGMENT, cause, disk_of, put, snapshot_of};
 use crate::disk::{database, import_options, machine};
 
 /// The index of the raft snapshot, and its file.
@@ -75,10 +75,10 @@ fn directory(entries: &[Entry], applied: u64, stored: Option<ConfState>) -> Arc<
     disk
 }
 
-fn imported(disk: &Arc<dyn Disk>, drops_v2: bool) -> Result<Machine, ImportError> {
+fn imported(disk: &Arc<dyn Disk>, drops_v2: bool) -> Result<Machine, Refusal> {
     let options = ImportOptions { drops_v2, ..import_options(Layout::new(Path::new("/d"), None)) };
     let check_untouched = |_: &_| assert_eq!(disk.read_dir(Path::new("/d")).expect("a good disk"), ["member"]);
-    import(disk, &options, &mut Silent).inspect_err(check_untouched)?;
+    prepare(disk, &options, &mut Silent).inspect_err(check_untouched)?;
     Ok(machine(disk, &options.layout.store()))
 }
 
@@ -112,24 +112,27 @@ fn the_changes_that_etcd_accepted_and_applied_are_replayed() {
     assert_eq!(Vec::from_iter(machine.membership().members.values().cloned()), [member(1), moved, member(4)]);
     assert_eq!(machine.membership().removed, [member(3).id].into());
 
-    let refused = imported(&directory(&entries, 8, Some(voters(&[1, 2]))), false).err();
-    assert!(matches!(refused, Some(ImportError::Members(MembersError::Conflict))), "{refused:?}");
+    let refused = imported(&directory(&entries, 8, Some(voters(&[1, 2]))), false).map(drop);
+    assert!(matches!(cause(&refused), Some(ImportError::Members(MembersError::Conflict))), "{refused:?}");
 }
 
 #[test]
 fn a_damaged_raft_snapshot_is_refused() {
     let disk = directory(&[], 0, Some(voters(&[0xaa])));
     put(&*disk, FILE, b"damaged");
-    let refused = imported(&disk, false).err();
-    assert!(matches!(refused, Some(ImportError::Members(MembersError::Snapshot { index: BASE }))), "{refused:?}");
+    let refused = imported(&disk, false).map(drop);
+    assert!(
+        matches!(cause(&refused), Some(ImportError::Members(MembersError::Snapshot { index: BASE }))),
+        "{refused:?}"
+    );
 }
 
 #[test]
 fn v2_keys_are_left_out_only_on_request_and_their_entries_are_skipped() {
     let entries = [v2("PUT", "/1/key", "value"), v2("SYNC", "", "")];
     let disk = directory(&entries, 0, None);
-    let refused = imported(&disk, false).err();
-    assert!(matches!(&refused, Some(ImportError::V2Keys { first, count: 1 }) if first == "/key"), "{refused:?}");
+    let refused = imported(&disk, false).map(drop);
+    assert!(matches!(cause(&refused), Some(ImportError::V2Keys { first, count: 1 }) if first == "/key"), "{refused:?}");
     let mut machine = imported(&disk, true).expect("imports");
     for ((index, entry), op) in (BASE + 1..).zip(entries).zip([Some(Op::V2Write), None]) {
         assert!(!dolmen_machine::is_well_formed(&entry), "a Dolmen leader accepts none");

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_datadir::{RestoreOptions, Silent, fork, has_member, import, install_fork, remove_unused_files, set_aside};
+use dolmen_datadir::{RestoreOptions, Silent, fork, has_member, install_fork, prepare, remove_unused_files, set_aside};
 use dolmen_env::{Disk, SimDisk};
 use dolmen_node::Layout;
 use dolmen_wal::Wal;
@@ -25,7 +25,7 @@ fn mounted(sim: &SimDisk, mounts: &[&str]) -> Arc<dyn Disk> {
 }
 
 fn start(disk: &Arc<dyn Disk>) {
-    import(disk, &import_options(layout()), &mut Silent).unwrap();
+    prepare(disk, &import_options(layout()), &mut Silent).unwrap();
 }
 
 fn member() -> SimDisk {

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dolmen_datadir::{
-    ExportError, ImportError, InPlaceOptions, Misplacement, Operation, ReplaceError, RevertError, RevertOptions,
-    Silent, export_in_place_on, import, misplaced, remove_imported, restore_on, revert_on, survivor_on,
+    ExportError, ImportError, InPlaceOptions, Misplacement, Operation, Refusal, ReplaceError, RevertError,
+    RevertOptions, Silent, export_in_place_on, misplaced, prepare, remove_imported, restore_on, revert_on, survivor_on,
 };
 use dolmen_env::{Disk, Fault, Mono, SimDisk};
 use dolmen_node::Layout;
@@ -15,7 +15,7 @@ use dolmen_revlog::Hint;
 use dolmen_wal::{Wal, WalError};
 
 use crate::common::mounts::Mounted;
-use crate::common::{SEGMENT, content, options, put};
+use crate::common::{SEGMENT, cause, content, options, put};
 use crate::disk::{check_imported, etcds_directory, files, import_options, machine, stop_everywhere};
 
 /// The name that keeps every program from starting.
@@ -76,8 +76,8 @@ impl Setup {
         sim
     }
 
-    fn import(self, sim: &SimDisk) -> Result<(), ImportError> {
-        import(&self.disk(sim), &import_options(self.layout()), &mut Silent).map(drop)
+    fn import(self, sim: &SimDisk) -> Result<(), Refusal> {
+        prepare(&self.disk(sim), &import_options(self.layout()), &mut Silent).map(drop)
     }
 
     fn export(self, sim: &SimDisk) -> Result<(), ExportError> {
@@ -246,11 +246,11 @@ fn a_start_without_one_of_the_disks_loses_nothing_of_an_interrupted_import() {
     let original = BY_FLAG.served(&BY_FLAG.etcd());
     for sim in interrupted(BY_FLAG, &BY_FLAG.etcd(), |sim| BY_FLAG.import(sim).is_ok()) {
         let refused = PLAIN.import(&sim);
-        assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::LogElsewhere { .. }))), "{refused:?}");
+        assert!(matches!(cause(&refused), Some(ReplaceError::LogElsewhere { .. })), "{refused:?}");
         sim.create_dir_all(Path::new("/empty")).unwrap();
         let options = import_options(Layout::new(Path::new("/empty"), Some(Path::new(BY_FLAG.wal))));
-        let refused = import(&BY_FLAG.disk(&sim), &options, &mut Silent);
-        assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::DataElsewhere { .. }))), "{refused:?}");
+        let refused = prepare(&BY_FLAG.disk(&sim), &options, &mut Silent);
+        assert!(matches!(cause(&refused), Some(ReplaceError::DataElsewhere { .. })), "{refused:?}");
         BY_FLAG.import(&sim).unwrap();
         check_imported(&BY_FLAG.disk(&sim), &BY_FLAG.layout());
         assert!(etcd_files(&sim, BY_FLAG.copy) == original);
@@ -288,9 +288,9 @@ fn the_log_of_an_earlier_member_is_not_applied_to_restored_data() {
         sim.rename(Path::new("/d"), Path::new("/old")).unwrap();
         // The restore lacks --wal-dir, and gives the member the same ids as before.
         restore_on(&BY_FLAG.disk(&sim), &options(), SEGMENT, &mut Silent).unwrap();
-        match BY_FLAG.import(&sim) {
-            Err(ImportError::EarlierLog { .. }) if is_proven => {}
-            Err(ImportError::TwoLogs { .. }) if !is_proven => {}
+        match cause(&BY_FLAG.import(&sim)) {
+            Some(ImportError::EarlierLog { .. }) if is_proven => {}
+            Some(ImportError::TwoLogs { .. }) if !is_proven => {}
             other => panic!("{other:?}"),
         }
         PLAIN.import(&sim).unwrap();
@@ -314,10 +314,10 @@ fn an_import_that_cannot_keep_the_disks_or_lacks_space_changes_nothing() {
     let sim = PLAIN.etcd();
     let before = files(&sim, Path::new("/d"));
     let refused = Setup { mounts: &["/d/member/snap"], ..PLAIN }.import(&sim);
-    assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::Attached { .. }))), "{refused:?}");
+    assert!(matches!(cause(&refused), Some(ImportError::Replace(ReplaceError::Attached { .. }))), "{refused:?}");
     sim.set_capacity(Some(1 << 20));
     let refused = PLAIN.import(&sim);
-    assert!(matches!(refused, Err(ImportError::Replace(ReplaceError::LogSpace { .. }))), "{refused:?}");
+    assert!(matches!(cause(&refused), Some(ImportError::Replace(ReplaceError::LogSpace { .. }))), "{refused:?}");
     assert!(files(&sim, Path::new("/d")) == before);
 }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dolmen_datadir::{
-    BranchOptions, ExportOptions, Format, ImportError, Moment, PlaceError, RestoreError, RestoreOptions, Silent,
-    branch_on, export_on, has_member, import, remove_unfinished,
+    BranchOptions, ExportOptions, Format, Moment, PlaceError, Refusal, RestoreError, RestoreOptions, Silent, State,
+    branch_on, examine, export_on, has_member, prepare, remove_unfinished,
 };
 use dolmen_env::{Disk, Fault, SimDisk};
 use dolmen_node::Layout;
@@ -59,8 +59,12 @@ impl Setup {
         restore_file(self.disk(sim), &self.options(), format)
     }
 
-    fn start(self, sim: &SimDisk) -> Result<(), ImportError> {
-        import(&self.disk(sim), &import_options(self.layout()), &mut Silent).map(drop)
+    fn is_cut_off(self, sim: &SimDisk) -> bool {
+        matches!(examine(&*self.disk(sim), &self.layout(), false), Ok(State::CutOff { .. }))
+    }
+
+    fn start(self, sim: &SimDisk) -> Result<(), Refusal> {
+        prepare(&self.disk(sim), &import_options(self.layout()), &mut Silent).map(drop)
     }
 }
 
@@ -90,7 +94,7 @@ fn an_interrupted_restore_is_never_served_and_can_be_repeated() {
 
             let started = sim.fork(1);
             let is_complete = match setup.start(&started) {
-                Err(ImportError::CutOff { .. }) => false,
+                Err(_) if setup.is_cut_off(&started) => false,
                 Err(error) => panic!("{at}: {error:?}"),
                 Ok(()) if files(sim, Path::new("/")).len() == 1 => false,
                 Ok(()) => {
@@ -231,7 +235,7 @@ fn what_an_earlier_release_has_left_prevents_an_empty_start_until_a_restore_remo
     for (paths, format) in leftovers.into_iter().flat_map(|paths| FORMATS.map(|format| (paths, format))) {
         let sim = PLAIN.empty();
         paths.iter().for_each(|path| put_with_folders(&sim, path, &unfinished));
-        assert!(matches!(PLAIN.start(&sim), Err(ImportError::CutOff { .. })), "{paths:?}");
+        assert!(PLAIN.start(&sim).is_err() && PLAIN.is_cut_off(&sim), "{paths:?}");
         if let [lock, _] = paths {
             let _running = sim.lock(Path::new(lock)).unwrap();
             assert!(matches!(PLAIN.restore(&sim, format), Err(RestoreError::Place(PlaceError::Busy { .. }))));

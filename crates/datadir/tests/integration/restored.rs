@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dolmen_datadir::{ImportOptions, Level, Report, RestoreOptions, Silent, import, imported_copies, restore_on};
+use dolmen_datadir::{ImportOptions, Level, Report, RestoreOptions, Silent, imported_copies, prepare, restore_on};
 use dolmen_env::{Disk, OpenMode, SimDisk};
 use dolmen_node::Layout;
 use dolmen_proto::raftpb::{Entry, HardState};
@@ -22,7 +22,7 @@ fn restored(options: &RestoreOptions) -> (SimDisk, ImportOptions) {
 }
 
 fn copies_after_import(sim: &SimDisk, options: &ImportOptions, report: &mut dyn Report) -> Vec<PathBuf> {
-    import(&disk_of(sim), options, report).expect("imports").expect("something to import");
+    prepare(&disk_of(sim), options, report).expect("imports").expect("something to import");
     imported_copies(sim, &options.layout).expect("reads")
 }
 
@@ -102,7 +102,7 @@ fn the_files_stay_if_the_store_differs() {
 fn a_power_loss_at_any_moment_loses_no_data() {
     for wal_dir in [None, Some("/w".into())] {
         let (start, options) = restored(&RestoreOptions { wal_dir, ..options() });
-        let imported = |sim: &SimDisk| import(&disk_of(sim), &options, &mut Silent).is_ok();
+        let imported = |sim: &SimDisk| prepare(&disk_of(sim), &options, &mut Silent).is_ok();
         stop_everywhere(&start, imported, |sim, at| {
             assert!(imported(sim), "{at}");
             let store = machine(&disk_of(sim), &options.layout.store()).store().reader();

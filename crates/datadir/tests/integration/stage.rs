@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dolmen_bolt::{BoltWriter, MemorySource, PagePlan};
 use dolmen_datadir::{
     BuildStore, Format, ImportError, PlaceError, Report, RestoreError, RestoreOptions, RestoreSource, Silent,
-    SnapshotFile, Staged, Target, import, remove_unfinished, restore_on,
+    SnapshotFile, Staged, Target, prepare, remove_unfinished, restore_on,
 };
 use dolmen_env::{Disk, SimDisk};
 use dolmen_node::Layout;
@@ -67,7 +67,7 @@ fn restored_and_imported(source: &MemorySource, bump_revision: u64) -> (Vec<u8>,
     put(&sim, "/s.db", &snapshot_of(source));
     let options = RestoreOptions { bump_revision, mark_compacted: true, ..options };
     restore_on(&disk_of(&sim), &options, SEGMENT, &mut Silent).expect("restores");
-    import(&disk_of(&sim), &import_options(layout.clone()), &mut Silent).expect("imports");
+    prepare(&disk_of(&sim), &import_options(layout.clone()), &mut Silent).expect("imports");
     state(&sim, &layout)
 }
 
@@ -99,7 +99,7 @@ fn a_member_that_is_not_installed_leaves_nothing() {
     std::mem::forget(staged(&sim, &database(), &options).expect("builds"));
     sim.kill();
     remove_unfinished(&sim, &layout).expect("its process is gone");
-    assert_eq!(import(&disk_of(&sim), &import_options(layout), &mut Silent).expect("nothing to import"), None);
+    assert_eq!(prepare(&disk_of(&sim), &import_options(layout), &mut Silent).expect("nothing to import"), None);
     assert!(is_empty());
 
     let mut newer = database();
@@ -124,7 +124,7 @@ fn an_import_that_fills_the_disk_frees_it_again() {
     let (sim, (options, layout)) = (disk_with(&snapshot_of(&database())), founder(None));
     restore_on(&disk_of(&sim), &options, SEGMENT, &mut Silent).unwrap();
     sim.set_capacity(Some(sim.used_bytes() + 100));
-    assert!(import(&disk_of(&sim), &import_options(layout), &mut Silent).is_err());
+    assert!(prepare(&disk_of(&sim), &import_options(layout), &mut Silent).is_err());
     assert_eq!(sim.read_dir(Path::new("/d")).unwrap(), ["member"]);
 }
 

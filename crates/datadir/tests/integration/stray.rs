@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use dolmen_bolt::{MemorySource, TRAILER_LEN};
-use dolmen_datadir::{ImportError, Silent, import};
+use dolmen_datadir::{Fix, Refusal, RefusalReason, Silent, prepare};
 use dolmen_env::{Mono, SimDisk};
 use dolmen_node::Layout;
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
@@ -76,9 +76,9 @@ fn member_at(stored: u64, requests: &[InternalRaftRequest]) -> SimDisk {
 fn is_put_aside(sim: &SimDisk, file: &[u8]) -> bool {
     put(sim, "/d/member/snap/db", file);
     let mut expected = files(sim, Path::new("/d"));
-    let is_put_aside = match import(&disk_of(sim), &import_options(layout()), &mut Silent) {
+    let is_put_aside = match prepare(&disk_of(sim), &import_options(layout()), &mut Silent) {
         Ok(None) => true,
-        Err(ImportError::Conflict(_)) => false,
+        Err(Refusal { fix: Fix::Choose(_), .. }) => false,
         other => panic!("{other:?}"),
     };
     if is_put_aside {
@@ -160,14 +160,14 @@ fn etcds_log_from_before_the_migration_stays_with_its_database() {
     let sim = etcds_directory(1);
     let (disk, member) = (disk_of(&sim), layout().member);
     disk.rename(&member.join(&own), &member.join(&of_etcd)).unwrap();
-    let start = || import(&disk, &import_options(layout()), &mut Silent);
+    let start = || prepare(&disk, &import_options(layout()), &mut Silent);
     start().unwrap();
     let put_back = |name: &str| disk.rename(&Path::new("/d/member.etcd").join(name), &member.join(name)).unwrap();
     put_back(&of_etcd);
-    assert!(matches!(start(), Err(ImportError::Member(fault)) if fault.is_wrong_log()));
+    assert!(matches!(start(), Err(Refusal { reason: RefusalReason::WrongWal, .. })));
     put_back("snap");
 
-    let Err(ImportError::Conflict(conflict)) = start() else { panic!("no conflict") };
+    let Err(Refusal { fix: Fix::Choose(conflict), .. }) = start() else { panic!("no conflict") };
     let ways_out = conflict.ways_out(&str::to_owned, "");
     let (keep, serve) = ways_out.split_once("To serve").unwrap();
     assert!(keep.contains(&of_etcd) && !keep.contains(&own), "{keep}");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use dolmen_bolt::{BoltReader, Error};
-use dolmen_datadir::{Conflict, Layout, Misplaced, State, examine, misplaced};
+use dolmen_datadir::{Fix, Layout, Misplaced, Refusal, RefusalReason, accepts_loss, examine, misplaced};
 use dolmen_env::RealDisk;
 use dolmen_host::processes::{Holder, Process};
 use dolmen_host::{Local, host_root};
@@ -59,12 +59,8 @@ pub struct Data {
     pub others: Vec<OtherData>,
     /// What a migration by an earlier release has done to a mount or a link.
     pub misplaced: Option<Misplaced>,
-    /// The directory of a stopped member has both Dolmen's store and a database that a start would not set aside.
-    pub conflict: Option<Box<Conflict>>,
-    /// The log of a stopped member is older than its other files, or not its own.
-    pub has_wrong_log: bool,
-    /// The error with which a start would refuse the log of a stopped member.
-    pub log_fault: Option<String>,
+    /// Why a start would refuse the files of a stopped member of Dolmen.
+    pub refusal: Option<Refusal>,
 }
 
 pub struct OtherData {
@@ -126,16 +122,11 @@ impl Data {
         let is_log_known = setup.flag("wal-dir").is_empty() || setup.path("wal-dir").is_some();
         if is_stopped && data.is_from_dolmen && data.holder.is_none() && is_log_known {
             let is_set = |flag: &str| setup.flags.get(flag).is_some_and(|value| value != "false");
-            match examine(&RealDisk, &layout, is_set("unsafe-no-fsync")) {
-                Ok(State::Conflict(conflict)) => data.conflict = Some(conflict),
-                Ok(state) => {
-                    let fault = state.log_fault(&RealDisk, &layout, is_set("force-new-cluster")).filter(|_| has_log);
-                    data.has_wrong_log = fault.is_some_and(|fault| fault.is_wrong_log());
-                    data.log_fault = fault.map(|fault| dolmen_types::error_chain(fault));
-                }
-                // The checks of permissions and volumes explain this.
-                Err(_) => {}
-            }
+            let accepts_loss = accepts_loss(&RealDisk, &layout, is_set("force-new-cluster")).unwrap_or(false);
+            // Other checks explain a directory that cannot be read, and one without a log.
+            let state = examine(&RealDisk, &layout, is_set("unsafe-no-fsync")).ok();
+            let refusal = state.and_then(|state| state.admit(&layout, accepts_loss).err());
+            data.refusal = refusal.filter(|refusal| has_log || matches!(refusal.fix, Fix::Choose(_)));
         }
         data.damage = match data.read(&database, is_stopped) {
             Ok(()) | Err(Error::Io(_)) => None,
@@ -148,6 +139,11 @@ impl Data {
             }
         }
         data
+    }
+
+    /// Whether a start would refuse the directory for this reason.
+    pub fn is_refused_for(&self, reason: RefusalReason) -> bool {
+        self.refusal.as_ref().is_some_and(|refusal| refusal.reason == reason)
     }
 
     /// Whether the directory is known to have neither a log nor a database.

@@ -4,14 +4,12 @@ use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use dolmen_datadir::ImportError;
+use dolmen_cli::shell;
+pub use dolmen_datadir::EXIT_DATA;
+use dolmen_datadir::{Refusal, RefusalReason, os_error};
 use dolmen_host::start_failure::Reason;
 use dolmen_node::StartError;
 use dolmen_types::error_chain;
-use dolmen_wal::WalError;
-
-/// Exit code for data on disk that is damaged or of the wrong kind.
-pub const EXIT_DATA: u8 = 65;
 
 /// The last resort for damaged data.
 const SALVAGE: &str =
@@ -27,49 +25,26 @@ pub struct Failure {
 
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
-        let (reason, of_data) = match &error {
-            StartError::Wal(WalError::Corrupt { .. }) | StartError::MissingLog { .. } => (Reason::WalDamaged, true),
-            error if error.is_wrong_log() => (Reason::WrongWal, true),
-            StartError::Wal(WalError::Vanished { .. }) | StartError::MissingStore { .. } | StartError::Machine(_) => {
-                (Reason::DataDirectory, true)
-            }
-            _ => (Reason::DataDirectory, false),
-        };
-        Self { reason, text: explained(&error), code: code(&error, of_data) }
-    }
-}
-
-impl From<ImportError> for Failure {
-    fn from(error: ImportError) -> Self {
-        if let ImportError::Member(error) = error {
-            return Self::from(*error);
-        }
-        let of_data = matches!(
-            error,
-            ImportError::Wal(_)
-                | ImportError::SavedSnapshot { .. }
-                | ImportError::Database { .. }
-                | ImportError::EarlierLog { .. }
-                | ImportError::TwoLogs { .. }
-        );
-        let mut text = format!("cannot import the etcd data directory: {}", explained(&error));
-        // These have the exit code of other refusals, and so get no hint.
-        if matches!(error, ImportError::Meta { .. } | ImportError::Behind { .. } | ImportError::Ahead { .. }) {
-            text = format!("{text}; {SALVAGE}");
-        }
-        let reason = match &error {
-            ImportError::Wal(WalError::Corrupt { .. }) => Reason::WalDamaged,
-            ImportError::EarlierLog { .. } | ImportError::TwoLogs { .. } => Reason::WrongWal,
-            ImportError::Older { .. } => Reason::EtcdTooOld,
-            ImportError::Newer { .. } => Reason::EtcdTooNew,
-            ImportError::V2Keys { .. } => Reason::V2Keys,
-            _ => Reason::DataDirectory,
-        };
-        Self { reason, text, code: code(&error, of_data) }
+        // Only the commands of a conflict have the member's flags.
+        Self::of_refusal(&error.into(), "")
     }
 }
 
 impl Failure {
+    /// The data directory is refused. `member_flags`: those with which a restore makes this member.
+    pub fn of_refusal(refusal: &Refusal, member_flags: &str) -> Self {
+        let reason = match refusal.reason {
+            RefusalReason::DataDirectory => Reason::DataDirectory,
+            RefusalReason::WalDamaged => Reason::WalDamaged,
+            RefusalReason::WrongWal => Reason::WrongWal,
+            RefusalReason::EtcdTooOld => Reason::EtcdTooOld,
+            RefusalReason::EtcdTooNew => Reason::EtcdTooNew,
+            RefusalReason::V2Keys => Reason::V2Keys,
+        };
+        let fix = refusal.fix.with_commands(&shell::quote, member_flags).map(|fix| format!(". {fix}"));
+        Self { reason, text: explained(&*refusal.problem) + &fix.unwrap_or_default(), code: refusal.exit_code }
+    }
+
     /// A failure with exit code 1.
     pub fn new(reason: Reason, text: impl Into<String>) -> Self {
         Self { reason, text: text.into(), code: 1 }
@@ -102,27 +77,10 @@ impl Failure {
     }
 }
 
-/// The exit code. If the operating system denies access to files, that does not mean their content is damaged.
-fn code(error: &(dyn Error + 'static), of_data: bool) -> u8 {
-    if of_data && os_error(error).is_none() { EXIT_DATA } else { 1 }
-}
-
 /// The error with its causes, and what to do about it if the operating system's message does not say.
 pub fn explained(error: &(dyn Error + 'static)) -> String {
     let remedy = os_error(error).map_or("", |os_error| remedy(os_error.kind()));
     format!("{}{remedy}", error_chain(error))
-}
-
-/// The operating system's error in a chain.
-fn os_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        if let Some(os_error) = error.downcast_ref::<io::Error>().filter(|error| error.raw_os_error().is_some()) {
-            return Some(os_error);
-        }
-        cause = error.source();
-    }
-    None
 }
 
 fn remedy(kind: ErrorKind) -> &'static str {

@@ -61,7 +61,7 @@ impl Shadow {
         let is_initialized = dolmen_node::is_initialized(&RealDisk, layout)?;
         // A shadow imports nothing, and has its own words for a directory without a log.
         if is_initialized && !dolmen_revlog::is_absent(&RealDisk, &layout.store()) {
-            bootstrap::check_and_import(config, &dolmen_datadir::disk_of_member(layout), layout, false)?;
+            bootstrap::prepare(config, &dolmen_datadir::disk_of_member(layout), layout, false)?;
         }
         let own = is_initialized.then(|| dolmen_node::identity(&RealDisk, layout)).transpose()?;
         if self.settings.peer_url.is_none() {

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dolmen_cli::shell;
-use dolmen_datadir::{ImportError, ImportOptions, Imported, Level, Report};
+use dolmen_datadir::{ImportOptions, Imported, Level, Report};
 use dolmen_env::Disk;
-use dolmen_host::start_failure::Reason;
 use dolmen_machine::Member;
 use dolmen_net::ClientTls;
 use dolmen_node::first_start::{self, Answer, Newcomer, Past, Refusal, Roster, Verdict};
@@ -19,7 +18,7 @@ use super::messages::refused;
 use super::names::{JoinCheck, check_own_urls};
 use super::poll::{Founding, MAX_PAUSE, PolledMember, ask, ask_all, founder_report, given, reports};
 use super::restore_tokens::Restored;
-use super::{force_new_cluster, misplaced, other_etcd, restore};
+use super::{force_new_cluster, other_etcd, restore};
 use crate::config::{Config, machine_config, own_urls};
 use crate::peers::DIAL_TIMEOUT;
 use crate::process::failure::Failure;
@@ -30,7 +29,7 @@ const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refuses a data directory that the member must not start on, without changing it, or imports it if it is etcd's.
 /// `may_be_copy`: see [`ImportOptions::may_be_copy`].
-pub fn check_and_import(
+pub fn prepare(
     config: &Config,
     disk: &Arc<dyn Disk>,
     layout: &Layout,
@@ -44,14 +43,12 @@ pub fn check_and_import(
         may_be_copy,
         ..ImportOptions::new(layout.clone())
     };
-    dolmen_datadir::import(disk, &options, &mut Logged).map_err(|error| match error {
-        ImportError::Covered(found) => misplaced::covered_log(config, &found),
-        ImportError::Conflict(conflict) => {
-            let ways_out = conflict.ways_out(&shell::quote, &restore_flags(config));
-            Failure::new(Reason::DataDirectory, format!("{}. Nothing was changed. {ways_out}", conflict.problem()))
-        }
-        error => error.into(),
-    })
+    prepare_with(config, disk, &options)
+}
+
+fn prepare_with(config: &Config, disk: &Arc<dyn Disk>, options: &ImportOptions) -> Result<Option<Imported>, Failure> {
+    dolmen_datadir::prepare(disk, options, &mut Logged)
+        .map_err(|refusal| Failure::of_refusal(&refusal, &restore_flags(config)))
 }
 
 /// The flags with which a restore makes this member.
@@ -66,8 +63,8 @@ fn restore_flags(config: &Config) -> String {
 }
 
 /// Imports a directory in etcd's format that this member has just written.
-pub fn import(disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Option<Imported>, Failure> {
-    Ok(dolmen_datadir::import(disk, &ImportOptions::new(layout.clone()), &mut Logged)?)
+pub fn import(config: &Config, disk: &Arc<dyn Disk>, layout: &Layout) -> Result<Option<Imported>, Failure> {
+    prepare_with(config, disk, &ImportOptions::new(layout.clone()))
 }
 
 /// Writes the report of an import to the log.

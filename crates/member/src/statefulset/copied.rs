@@ -59,7 +59,7 @@ impl<'a> Copied<'a> {
             drop(dolmen_node::open_machine(&volume.disk, &volume.layout, &machine_config(config))?);
         }
         let stored = dolmen_datadir::stored_peers(&volume.disk, &volume.data_dir, machine_config(config));
-        let StoredPeers { urls, last } = stored.map_err(|error| unreadable(pod, error))?;
+        let StoredPeers { urls, last } = stored.map_err(unreadable)?;
         let other = match urls.get(&own.member_id) {
             Some(stored) if stored.contains(&url) => {
                 volume.set_verified(own.member_id, &url);
@@ -160,14 +160,11 @@ impl<'a> Copied<'a> {
 }
 
 /// The failure that a start of the member would report.
-fn unreadable(pod: &Pod, error: ExportError) -> Failure {
+fn unreadable(error: ExportError) -> Failure {
     match error {
         ExportError::Wal(error) => StartError::from(error).into(),
         ExportError::Member(MemberError::Open(error)) => StartError::from(error).into(),
-        ExportError::MissingData(error) => (*error).into(),
-        ExportError::MissingLog { applied } => {
-            StartError::MissingLog { applied, dir: pod.volume.layout.wal.clone() }.into()
-        }
+        ExportError::Refused(refusal) => Failure::of_refusal(&refusal, ""),
         error => Failure::new(Reason::DataDirectory, explained(&error)),
     }
 }

@@ -47,10 +47,10 @@ pub async fn identify(
         pod.volume.remove_unfinished_restore()?;
     }
     pod.volume.end_fork()?;
-    bootstrap::check_and_import(config, disk, layout, !Copied::is_ruled_out(pod))?;
+    bootstrap::prepare(config, disk, layout, !Copied::is_ruled_out(pod))?;
     if let Some(copied) = Copied::detect(pod, config)? {
         copied.wait_for_fork(startup_port).await?;
-        if let Some(forked) = bootstrap::import(disk, layout)? {
+        if let Some(forked) = bootstrap::import(config, disk, layout)? {
             return Ok((resume(pod, config, None)?, Some(forked)));
         }
     }

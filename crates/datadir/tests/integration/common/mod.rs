@@ -5,12 +5,13 @@
 pub mod mounts;
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_bolt::{BoltReader, BoltWriter, HashingWriter, MemorySource, PagePlan, Source};
-use dolmen_datadir::RestoreOptions;
+use dolmen_datadir::{Refusal, RestoreOptions};
 use dolmen_env::{Disk, OpenMode, SimDisk};
 use dolmen_proto::walpb::Record;
 use dolmen_wal::{Inspected, Wal, WalOptions};
@@ -23,6 +24,12 @@ pub const PEER: &str = "http://localhost:2380";
 
 pub fn disk_of(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
+}
+
+/// The error of type `E` that has led to a refusal.
+pub fn cause<E: Error + 'static, T>(result: &Result<T, Refusal>) -> Option<&E> {
+    let problem: &(dyn Error + 'static) = &*result.as_ref().err()?.problem;
+    std::iter::successors(Some(problem), |&error| error.source()).find_map(|error| error.downcast_ref())
 }
 
 /// Writes a durable file.

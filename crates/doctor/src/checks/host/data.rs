@@ -1,7 +1,9 @@
 //! The member cannot open its data.
 
 use dolmen_cli::shell;
+use dolmen_datadir::{Fix, RefusalReason};
 use dolmen_host::start_failure::Reason;
+use dolmen_types::error_chain;
 
 use super::member::Host;
 use crate::report::Verdict;
@@ -108,7 +110,7 @@ pub fn version(host: &Host) -> Option<Verdict> {
 }
 
 pub fn conflict(host: &Host) -> Option<Verdict> {
-    let conflict = host.local.data.conflict.as_ref()?;
+    let Fix::Choose(conflict) = &host.local.data.refusal.as_ref()?.fix else { return None };
     let verdict = host.fail(format!("cannot start, because {} has two sets of data", host.data_dir()));
     let (flags, unknown) = restore_flags(host);
     let mut ways_out = conflict.ways_out(&shell::quote, &shell::join(&flags));
@@ -140,6 +142,7 @@ pub fn damaged(host: &Host) -> Option<Verdict> {
     let (data, dir) = (&host.local.data, host.data_dir());
     // Salvage cannot tell that a whole database has other data than the cluster.
     let mut can_salvage = host.serving_peer().is_none();
+    let refusal = data.refusal.as_ref().filter(|refusal| matches!(refusal.fix, Fix::Replace));
     let crashed_in = |package: &str| host.run.crashed_in().is_some_and(|function| function.contains(package));
     let is_of_database = host.exited_with(&DATABASE_ERRORS) || crashed_in("/bbolt");
     let problem = if data.damage.is_some() && !host.error.is_empty() || is_of_database {
@@ -155,10 +158,10 @@ pub fn damaged(host: &Host) -> Option<Verdict> {
         "its data differs from that of the other members".to_owned()
     } else if host.failed_for(Reason::WalDamaged, &WAL_ERRORS) && !host.exited_with(&["locked"])
         || crashed_in("/wal.")
-        || data.log_fault.is_some()
+        || data.is_refused_for(RefusalReason::WalDamaged)
     {
         format!("its write-ahead log in {} is corrupt, or a file that it needs is missing", host.wal_dir())
-    } else if host.run.ended_with(&["status=65/", "exit code 65"]) {
+    } else if host.run.ended_with(&["status=65/", "exit code 65"]) || refusal.is_some() {
         format!("its data in {dir} is damaged")
     } else {
         return None;
@@ -170,6 +173,7 @@ pub fn damaged(host: &Host) -> Option<Verdict> {
         false => String::new(),
     };
     let damage = data.damage.as_ref().map(|damage| format!("its database: {damage}"));
-    let damage = damage.or_else(|| data.log_fault.clone().filter(|_| host.error.is_empty()));
+    let damage =
+        damage.or_else(|| refusal.filter(|_| host.error.is_empty()).map(|refusal| error_chain(&*refusal.problem)));
     Some(host.replace_data(host.fail(format!("cannot start, because {problem}")).evidence(damage), &first))
 }

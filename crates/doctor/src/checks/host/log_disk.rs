@@ -1,7 +1,7 @@
 //! A member whose log is not on the disk that was chosen for it, or is not the one that it has written.
 
 use dolmen_cli::shell;
-use dolmen_datadir::{Misplaced, Misplacement};
+use dolmen_datadir::{Misplaced, Misplacement, RefusalReason};
 use dolmen_host::start_failure;
 use dolmen_types::conditions::{Kind, Reason};
 
@@ -19,7 +19,9 @@ pub fn covered(host: &Host) -> Option<Verdict> {
 
 /// The cause of a member that is down: it has refused an intact log, or would.
 pub fn refused(host: &Host) -> Option<Verdict> {
-    if !host.local.data.has_wrong_log && !host.failed_for(start_failure::Reason::WrongWal, &[]) {
+    if !host.local.data.is_refused_for(RefusalReason::WrongWal)
+        && !host.failed_for(start_failure::Reason::WrongWal, &[])
+    {
         return None;
     }
     let wal = host.wal_dir();

@@ -15,6 +15,7 @@ use dolmen_env::{Attachment, Disk, OpenMode};
 use dolmen_node::Layout;
 use dolmen_wal::Wal;
 
+use crate::conflict::{Quote, absolute};
 use crate::copies::Program;
 use crate::files::parent_of;
 use crate::replace::has_separate_log;
@@ -190,6 +191,12 @@ impl Misplaced {
              remove the empty folder {}/wal, which ends this warning",
             self.copy
         )
+    }
+
+    /// The advice with its command.
+    pub fn way_out(&self, data_dir: &Path, quote: Quote<'_>) -> String {
+        let repair = self.repair(&quote(&absolute(data_dir).to_string_lossy()));
+        self.advice() + &repair.map(|command| format!(": {command}")).unwrap_or_default()
     }
 
     /// A shell command that puts the files on their disk. `quoted_data_dir` is inserted as it is. The command does nothing

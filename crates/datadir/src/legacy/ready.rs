@@ -13,8 +13,7 @@ use dolmen_wal::Wal;
 
 use crate::copies::{Program, names_in};
 use crate::files::{DiskError, IoContext, copy_file, parent_of, remove_dir, rename};
-use crate::import::ImportError;
-use crate::replace::{has_separate_log, is_log_file};
+use crate::replace::{ReplaceError, has_separate_log, is_log_file};
 
 /// Marker in `ready`: etcd's files have been moved out of a separate log directory.
 const LOG_MOVED: &str = "log-moved";
@@ -59,7 +58,7 @@ pub(crate) fn remove_unused_imports(disk: &dyn Disk, layout: &Layout) -> Result<
 }
 
 /// Moves the member into place. Returns the folders with etcd's files, if there are any.
-pub(crate) fn install(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>, ImportError> {
+pub(crate) fn install(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>, ReplaceError> {
     let paths = ReadyPaths::new(layout);
     let aside = Program::Etcd.copies_in(disk, &paths.data_dir)?.pop();
     let mut copy = Vec::from_iter(aside.clone());
@@ -76,7 +75,7 @@ pub(crate) fn install(disk: &dyn Disk, layout: &Layout) -> Result<Vec<PathBuf>, 
 
 /// Moves etcd's log from `dir` into its subdirectory `aside`, and the log in `ready` into its place. Every step may
 /// already have been done.
-fn move_log(disk: &dyn Disk, ready: &Path, dir: &Path, aside: &Path) -> Result<(), ImportError> {
+fn move_log(disk: &dyn Disk, ready: &Path, dir: &Path, aside: &Path) -> Result<(), ReplaceError> {
     disk.create_dir_all(dir).doing("create", dir)?;
     // The WAL slot files beside the directory belong to a log that Dolmen kept there earlier, and that was moved away
     // when etcd took over.
