@@ -1,13 +1,16 @@
 //! `cargo xtask chart`: tests the Helm chart without a cluster, and writes its rendering for people without Helm.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use crate::plan;
-use crate::run::{self, Result};
+use crate::run::{self, Result, Scratch};
 
 pub const CHART: &str = "deploy/helm/dolmen";
 /// Has the chart as its subchart `etcd`, and answers its lookups from `global.installed`.
 const PARENT: &str = "xtask/testdata/application";
+/// Has the chart twice, as `locks` and `settings`.
+const TWO_ALIASES: &str = "xtask/testdata/two-aliases";
 const MANIFEST: &str = "deploy/kubernetes/dolmen.yaml";
 const FLAGS: &str = "crates/flags/src/lib.rs";
 const HEADER: &str = "\
@@ -31,6 +34,31 @@ const RENDERINGS: &[(&str, &[&str])] = &[
     ),
     ("--set resources.limits.memory=1Gi,resources.requests=null", &["memory: 1Gi", "!128Mi"]),
     ("--set resources=null", &["!memory:"]),
+    ("--set resources.limits.cpu=50m", &["requests:\n              cpu: 50m\n"]),
+    ("--set-json resources.limits.cpu=0.05", &["requests:\n              cpu: 0.05\n"]),
+    ("--set resources.limits.cpu=50m,resources.requests.cpu=10m", &["requests:\n              cpu: 10m\n"]),
+    ("--set resources.limits.memory=null", &["!memory: null"]),
+    (
+        "--values xtask/testdata/unquoted.yaml",
+        &[
+            "etcd:20270104\"",
+            "--backup-rpo=0\"",
+            "prometheus.io/port: \"2381\"",
+            "prometheus.io/scrape: \"true\"",
+            "build: \"20270104\"",
+            "value: \"8589934592\"",
+            "value: \"true\"",
+            "!e+0",
+        ],
+    ),
+    ("--set tls.client.secretName=null,tls.client.issuerRef.name=a", &["secretName: db-dolmen-client-tls"]),
+    ("--set backup.claimName=c,backup.schedule=null,backup.interval=1d,backup.rpo=1.5min", &["-interval=1d"]),
+    (
+        r#"--set backup.claimName=c --set-json backup.schedule="CRON_TZ=UTC\u0020*/90\u002023\u0020L\u0020*\u0020MON-FRI""#,
+        &["-schedule=CRON_TZ=UTC */90 23 L * MON-FRI"],
+    ),
+    ("--set backup.claimName=c,backup.keep=within=2d\\,max-bytes=200GiB", &["-keep=within=2d,max-bytes=200GiB"]),
+    ("--set extraEnv[0].name=ETCD_LOG_LEVEL,extraEnv[0].value=debug", &["value: debug"]),
     (
         "--set tls.client.secretName=a,tls.client.requireCertificates=true,tls.peer.secretName=b \
          --set auth.usersSecret=c,auth.jwt.secretName=d",
@@ -142,6 +170,39 @@ const REFUSED: &[(&str, &str)] = &[
     ("--set extraArgs={--initial-cluster-state=new}", "extraArgs"),
     ("--set podLabels.app\\.kubernetes\\.io/name=a", "app.kubernetes.io/name"),
     ("--set fullnameOverride=a-name-of-fifty-three-characters-is-one-too-many-here", "at most 52"),
+    ("--set-json image.tag=1.10", "tag"),
+    ("--set restore.enabled=true,backup=null", "backup"),
+    ("--set monitoring.rules=true,monitoring.serviceMonitor=null", "serviceMonitor"),
+    ("--set backup.claimName=c,backup.interval=daily", "backup.interval"),
+    ("--set backup.claimName=c,backup.interval=0s", "backup.interval"),
+    ("--set backup.claimName=c,backup.rpo=10", "backup.rpo"),
+    ("--set backup.claimName=c,backup.keep=7d", "backup.keep"),
+    ("--set backup.claimName=c,backup.keep=max-bytes=1GiB", "backup.keep"),
+    ("--set backup.claimName=c,backup.drillSchedule=weekly", "backup.drillSchedule"),
+    (r#"--set backup.claimName=c --set-json backup.schedule="0\u002024\u0020*\u0020*\u0020*""#, "backup.schedule"),
+    ("--set backup.claimName=c,restore.enabled=true,restore.to=yesterday", "restore.to"),
+    (r#"--set-json extraArgs=["--log-level\u0020debug"]"#, "--flag=value"),
+    ("--set extraEnv[0].name=ETCD_DATA_DIR,extraEnv[0].value=/a", "ETCD_DATA_DIR"),
+];
+
+/// The values that mean "none" if they are left empty. All others then have their defaults.
+const REMOVABLE: [&str; 5] =
+    ["resources", "podSecurityContext", "securityContext", "networkPolicy.clients", "podDisruptionBudget.enabled"];
+
+/// Turns on the templates that read the remaining defaults.
+const OPTIONAL_PARTS: [&str; 2] = ["monitoring.serviceMonitor=true", "auth.jwt.secretName=a"];
+
+/// As [`RENDERINGS`], for [`TWO_ALIASES`]. An alias is no part of any name.
+const ALIAS_RENDERINGS: &[(&str, &[&str])] = &[
+    ("--set locks.enabled=false", &["serviceName: db-dolmen-headless"]),
+    ("--set locks.nameOverride=locks", &["serviceName: db-dolmen-headless", "serviceName: db-locks-headless"]),
+];
+
+/// As [`REFUSED`], for [`TWO_ALIASES`].
+const ALIASES_REFUSED: &[(&str, &str)] = &[
+    ("", "nameOverride"),
+    ("--set locks.fullnameOverride=a,settings.fullnameOverride=b", "app.kubernetes.io/name=dolmen"),
+    ("--set locks.nameOverride=locks,locks.fullnameOverride=db-dolmen", "the name db-dolmen"),
 ];
 
 /// The end of a Service's selector that has no component.
@@ -208,7 +269,10 @@ pub fn check_helm() -> Result {
 
 /// Runs all tests of the chart.
 pub fn check() -> Result {
-    let mut outcomes = vec![helm(&format!("lint --strict {CHART}")).map(drop), is_current()];
+    let mut outcomes = vec![helm(&format!("lint --strict {CHART}")).map(drop), is_current(), renders_as_copy()];
+    outcomes.extend(empty_values_have_defaults()?);
+    outcomes.extend(ALIAS_RENDERINGS.iter().map(|(arguments, expected)| renders(TWO_ALIASES, arguments, expected)));
+    outcomes.extend(ALIASES_REFUSED.iter().map(|(arguments, word)| refuses(TWO_ALIASES, arguments, word)));
     outcomes.extend(RENDERINGS.iter().map(|(arguments, expected)| renders(CHART, arguments, expected)));
     outcomes.extend(REFUSED.iter().map(|(arguments, word)| refuses(CHART, arguments, word)));
     outcomes.extend(PARENT_RENDERINGS.iter().map(|(arguments, expected)| renders(PARENT, arguments, expected)));
@@ -251,6 +315,45 @@ fn refuses(chart: &str, arguments: &str, word: &str) -> Result {
         Err(why) if why.split_once("Error: ").is_some_and(|(_, said)| said.contains(word)) => Ok(()),
         Err(why) => Err(format!("the error does not name {word}: {why}")),
     }
+}
+
+/// `cp -r` keeps links, so any link out of the chart's folder breaks.
+fn renders_as_copy() -> Result {
+    let scratch = Scratch::new("chart")?;
+    run::run(Command::new("cp").arg("-r").arg(run::root().join(CHART)).arg(&scratch.dir))?;
+    let values = "--set=monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboard=true";
+    run::text(Command::new("helm").args(["template", "db", values]).arg(scratch.dir.join("dolmen"))).map(drop)
+}
+
+/// Leaves each section and value of `values.yaml` empty in turn.
+fn empty_values_have_defaults() -> Result<Vec<Result>> {
+    let values = run::read(&run::root().join(CHART).join("values.yaml"))?;
+    let is_within = |path: &str, section: &str| format!("{path}.").starts_with(&format!("{section}."));
+    let mut renderings = BTreeMap::new();
+    let mut outcomes = Vec::new();
+    for path in value_paths(&values).iter().filter(|path| !REMOVABLE.iter().any(|section| is_within(path, section))) {
+        let others = OPTIONAL_PARTS.iter().filter(|part| !is_within(&part.replace('=', "."), path));
+        let others = others.map(|part| format!("--set={part} ")).collect::<String>();
+        let expected = renderings.entry(others.clone()).or_insert_with(|| template(CHART, &others)).clone()?;
+        outcomes.push(template(CHART, &format!("{others} --set={path}=null")).and_then(|rendering| {
+            if rendering == expected { Ok(()) } else { Err(format!("an empty {path} does not give its default")) }
+        }));
+    }
+    Ok(outcomes)
+}
+
+/// The keys of a YAML file with two spaces for each level, such as `tls.client`.
+fn value_paths(yaml: &str) -> Vec<String> {
+    let (mut paths, mut keys) = (Vec::new(), Vec::new());
+    for (start, _) in yaml.lines().filter_map(|line| line.split_once(':')) {
+        let key = start.trim_start();
+        if key.chars().all(|character| character.is_ascii_alphanumeric()) {
+            keys.truncate((start.len() - key.len()) / 2);
+            keys.push(key);
+            paths.push(keys.join("."));
+        }
+    }
+    paths
 }
 
 /// The default rendering, without its namespace and without what only Helm needs.

@@ -50,16 +50,18 @@ pub fn check(server: &Path) -> Result {
 }
 
 /// The path and text of each page.
-fn pages(server: &Path) -> Result<[(&'static str, String); 5]> {
+fn pages(server: &Path) -> Result<[(&'static str, String); 7]> {
     // The binary's file name selects what it does.
     let scratch = Scratch::new("reference")?;
     let (dolmen, etcd) = (scratch.dir.join("dolmen"), scratch.dir.join("etcd"));
     run::place(server, &dolmen)?;
     run::place(server, &etcd)?;
-    let [rule, dashboard] = monitoring::files()?;
+    let [rule, dashboard, rules_of_chart, dashboard_of_chart] = monitoring::files()?;
     Ok([
         rule,
         dashboard,
+        rules_of_chart,
+        dashboard_of_chart,
         ("docs/reference/flags.md", flags_page(&output(&dolmen, &["serve", "--help"])?)),
         ("docs/reference/commands.md", commands_page(&dolmen)?),
         ("docs/reference/metrics.md", metrics_page(&scrape(&etcd, &scratch.dir)?)),

@@ -11,7 +11,8 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# These three are part of the members' addresses, and cannot change after the installation.
+# These three are part of the members' addresses, and cannot change after the installation. If a parent chart has this
+# chart under several aliases, each needs its own nameOverride.
 nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
@@ -130,11 +131,11 @@ tolerations: []
 topologySpreadConstraints: []
 priorityClassName: ""
 
+# If a limit is below one of these defaults, the limit is requested instead.
 resources:
   requests:
     cpu: 100m
-    # Request 256Mi or more for a member that makes backups. If `limits.memory` is below this default, the limit is
-    # requested instead.
+    # Request 256Mi or more for a member that makes backups.
     memory: 128Mi
 
 # Any user works. On OpenShift, set the three ids to null.

@@ -200,14 +200,19 @@ spec:
 etcd/{{ .Release.Namespace }}/{{ include "dolmen.fullname" . }}
 {{- end }}
 
-{{/* The container's resources. Kubernetes refuses a request above its limit, so the default request yields to it. */}}
+{{/* The container's resources. Kubernetes refuses a request above its limit, so a default request yields to it. */}}
 {{- define "dolmen.resources" -}}
 {{- $resources := deepCopy (.Values.resources | default dict) -}}
-{{- $request := ($resources.requests | default dict).memory | toString -}}
-{{- $limit := ($resources.limits | default dict).memory -}}
-{{- if and $limit (eq $request "128Mi") -}}
-{{- if lt (include "dolmen.bytes" $limit | int64) (include "dolmen.bytes" $request | int64) -}}
-{{- $_ := set $resources.requests "memory" $limit -}}
+{{- /* Kubernetes would read an empty quantity as zero. */ -}}
+{{- range $amounts := pick $resources "requests" "limits" -}}
+{{- range $name, $amount := $amounts }}{{ if kindIs "invalid" $amount }}{{ $_ := unset $amounts $name }}{{ end }}{{ end -}}
+{{- end -}}
+{{- range $name, $default := dict "cpu" "100m" "memory" "128Mi" -}}
+{{- $limit := get ($resources.limits | default dict) $name -}}
+{{- if and $limit (eq (get ($resources.requests | default dict) $name | toString) $default) -}}
+{{- if lt (include "dolmen.quantity" $limit | float64) (include "dolmen.quantity" $default | float64) -}}
+{{- $_ := set $resources.requests $name $limit -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- toYaml $resources -}}

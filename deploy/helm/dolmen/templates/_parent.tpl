@@ -66,3 +66,20 @@
 {{- fail "replicas and replicaCount differ: give both the same number, or remove one" -}}
 {{- end -}}
 {{- end }}
+
+{{/*
+Refuses a second copy of this chart in one release that has the names or the selector of the first. Helm would install only one of
+two equal objects, and each Service would lead to the pods of both. A subchart cannot see the others' values, but all of them get
+the same .Release, so each leaves its names there.
+*/}}
+{{- define "dolmen.checkAliases" -}}
+{{- $own := trimSuffix "/templates" .Template.BasePath -}}
+{{- $name := printf "the name %s: give one of them another nameOverride or fullnameOverride" (include "dolmen.fullname" .) -}}
+{{- $label := printf "the label app.kubernetes.io/name=%s: give one of them another nameOverride" (.Values.nameOverride | default "dolmen") -}}
+{{- range $use := list $label $name -}}
+{{- $key := print "dolmen uses " $use -}}
+{{- $other := get $.Release $key | default $own -}}
+{{- if ne $other $own }}{{ fail (printf "%s and %s would both have %s" $own $other $use) }}{{ end -}}
+{{- $_ := set $.Release $key $own -}}
+{{- end -}}
+{{- end }}

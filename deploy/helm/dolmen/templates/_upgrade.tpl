@@ -13,11 +13,15 @@ checks refuse it while it is rendered. They find nothing without access to the c
 {{- include "dolmen.lookup" (list . "apps/v1" "StatefulSet" (include "dolmen.fullname" .)) | fromJson | dig "spec" dict | toJson -}}
 {{- end }}
 
-{{/* A quantity in bytes. Kubernetes stores 1.5Gi as 1536Mi. */}}
-{{- define "dolmen.bytes" -}}
+{{/* A quantity as a plain number. Kubernetes stores 1.5Gi as 1536Mi. */}}
+{{- define "dolmen.quantity" -}}
 {{- $units := dict "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 -}}
 {{- $unit := regexFind "[A-Za-z]*$" (toString .) -}}
-{{- mulf (trimSuffix $unit (toString .)) (get $units $unit | default 1) | printf "%.0f" -}}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit | default 1) | printf "%.3f" -}}
+{{- end }}
+
+{{- define "dolmen.bytes" -}}
+{{- include "dolmen.quantity" . | float64 | printf "%.0f" -}}
 {{- end }}
 
 {{/* The peer URL of pod 0, in this chart or in Bitnami's. Takes the context and a container. */}}

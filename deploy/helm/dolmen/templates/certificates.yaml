@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- $name := include "dolmen.fullname" . }}
 {{- $namespace := .Release.Namespace }}
 {{- with .Values.tls }}

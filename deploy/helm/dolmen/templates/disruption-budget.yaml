@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- if .Values.podDisruptionBudget.enabled -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- $name := include "dolmen.fullname" . }}
 {{- $monitoring := .Values.monitoring }}
 {{- if $monitoring.serviceMonitor }}
@@ -35,7 +36,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- $rules := .Files.Get "files/rules.yaml" | required "files/rules.yaml is missing: copy the chart with `helm package`" }}
+  {{- $rules := .Files.Get "files/rules.yaml" }}
   {{- $rules | replace `job=~".*etcd.*"` (printf "job=%q" (include "dolmen.job" .)) | fromYaml | toYaml | nindent 2 }}
 {{- end }}
 {{- if $monitoring.dashboard }}

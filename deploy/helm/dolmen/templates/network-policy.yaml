@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- if .Values.networkPolicy.enabled -}}
 {{- $members := dict "podSelector" (dict "matchLabels" (include "dolmen.selector" . | fromYaml)) -}}
 apiVersion: networking.k8s.io/v1

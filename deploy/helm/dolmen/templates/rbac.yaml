@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- $name := include "dolmen.fullname" . -}}
 apiVersion: v1
 kind: ServiceAccount

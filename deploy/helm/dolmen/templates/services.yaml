@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- $name := include "dolmen.fullname" . -}}
 # For clients: leads to the members that are ready.
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- define "dolmen.keep" -}}
 annotations:
   helm.sh/resource-policy: keep

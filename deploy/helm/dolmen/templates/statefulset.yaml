@@ -1,3 +1,4 @@
+{{- include "dolmen.normalize" . -}}
 {{- $name := include "dolmen.fullname" . }}
 {{- $clientTLS := include "dolmen.tlsSecret" (list . "client") }}
 {{- /* The folders of /etc/dolmen, and the Secret in each. */}}
