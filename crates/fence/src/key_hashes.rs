@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use dolmen_mvcc::{HashKv, RangeOptions};
 use dolmen_node::Handle;
-use dolmen_types::{KeyRange, MemberId};
+use dolmen_types::{KeyRange, MemberId, NEVER_COMPACTED};
 
-use crate::agreement::{Outcome, compare_hashes};
+use crate::agreement::votes::{Voters, judge};
+use crate::agreement::{KeysOutcome, Outcome};
 
 /// `HashKV` may use at most 1/`HASH_SHARE` of this member's time, including the hashes that other members request.
 const HASH_SHARE: u32 = 100;
@@ -33,6 +34,8 @@ pub enum Input {
     },
     /// One for each member that was asked.
     Answers(Vec<(MemberId, Answer)>),
+    /// One for each other member that is not known to run Dolmen.
+    EtcdAnswers(Vec<(MemberId, Answer)>),
 }
 
 /// What the caller of [`Comparison::step`] does. Revision 0 is the newest.
@@ -41,8 +44,10 @@ pub enum Action {
     Hash { revision: i64 },
     /// Ask all other members for theirs, which may take them as long as `work`.
     Ask { revision: i64, work: Duration },
+    /// Like `Ask`, but only for the members that may run etcd.
+    AskEtcd { revision: i64, work: Duration },
     /// The round is over. An outcome goes to [`crate::agreement::Monitor::step`].
-    Done(Option<Outcome>),
+    Done(Option<KeysOutcome>),
 }
 
 /// The comparisons of one process.
@@ -66,8 +71,10 @@ struct Round {
     work: Duration,
     /// Whether most others were behind, so that the round uses an earlier revision.
     is_ahead: bool,
-    /// Whether the hashes differed at a revision without keys, so that the round is repeated at the newest revisions.
+    /// Whether stored hashes may have hidden the result, so that the round is repeated at the newest revisions.
     is_repeated: bool,
+    /// In a repeated round: the members that may run etcd, each with the compaction that it is known to have finished.
+    etcd: Vec<(MemberId, Option<i64>)>,
     /// `None` while the others are asked for their newest revisions.
     own: Option<HashKv>,
 }
@@ -79,6 +86,7 @@ impl Comparison {
             Input::Begin { now } => self.begin(node, now),
             Input::Hashed { hash, took } => self.ask(node, hash, took),
             Input::Answers(answers) => self.compare(node, &answers),
+            Input::EtcdAnswers(answers) => self.repeat(&answers),
         }
     }
 
@@ -123,12 +131,18 @@ impl Comparison {
             self.due += 2 * HASH_SHARE * round.work;
             return Action::Ask { revision: 0, work: round.work };
         }
-        let Some(outcome) = compare_hashes(node, &own, &theirs) else { return Action::Done(None) };
-        if outcome.differs() && !round.is_repeated && !has_keys(node, own.hash_revision) {
-            // Revision 0 is never answered with a stored hash.
+        let (voters, mut votes) = (Voters::of(node), comparable(&own, &theirs));
+        let is_unclear = votes.iter().any(|(_, hash)| *hash != own.hash) && !has_keys(node, own.hash_revision);
+        // At the revision of a compaction, members answer with the hash that it has stored, which cannot be compared.
+        let is_stuck = self.differed && own.hash_revision == own.compact_revision && votes.len() < theirs.len();
+        if (is_unclear || is_stuck) && !round.is_repeated {
             round.is_repeated = true;
-            return Action::Hash { revision: 0 };
+            return Action::AskEtcd { revision: own.compact_revision.max(0), work: round.work };
         }
+        if is_unclear {
+            votes.retain(|(id, hash)| *hash == own.hash || !round.may_be_compacting(*id, own.compact_revision));
+        }
+        let Some(outcome) = judge(&voters, own.hash, &votes) else { return Action::Done(None) };
         if outcome.differs() && !self.differed {
             // The pause is minutes for a large store, in which a member that is wrong would continue serving.
             self.due = round.began;
@@ -136,8 +150,37 @@ impl Comparison {
         self.differed = outcome.differs();
         let all_agree = outcome == Outcome::Same(answers.len());
         self.agreed = (all_agree && own.hash_revision == round.revisions.0).then_some(round.revisions);
-        Action::Done(Some(outcome))
+        let is_confirmed = own.hash_revision >= round.revisions.0 && voters.confirm(own.hash, &votes);
+        Action::Done(Some(KeysOutcome { outcome, is_confirmed }))
     }
+
+    /// Takes the answers of etcd's members at this member's compact revision, and compares again.
+    fn repeat(&mut self, answers: &[(MemberId, Answer)]) -> Action {
+        // etcd stores a compaction's hash, with the compact revision before it, when it has finished.
+        let finished = |answer: &Answer| match answer {
+            Answer::Hash(hash) if hash.compact_revision < hash.hash_revision => Some(hash.hash_revision),
+            _ => None,
+        };
+        self.round.etcd = answers.iter().map(|(id, answer)| (*id, finished(answer))).collect();
+        // Revision 0 is never answered with a stored hash.
+        Action::Hash { revision: 0 }
+    }
+}
+
+impl Round {
+    /// Whether a member may still be deleting the records of a compaction. If a store has no keys, etcd's hash covers
+    /// those that are left, and so proves nothing.
+    fn may_be_compacting(&self, member: MemberId, compact_revision: i64) -> bool {
+        let is_unfinished =
+            |(id, finished): &(MemberId, Option<i64>)| *id == member && *finished != Some(compact_revision);
+        compact_revision != NEVER_COMPACTED && self.etcd.iter().any(is_unfinished)
+    }
+}
+
+/// The hashes of the members that have hashed the same revisions as this one.
+fn comparable(own: &HashKv, theirs: &[(MemberId, HashKv)]) -> Vec<(MemberId, u32)> {
+    let revisions = |hash: &HashKv| (hash.compact_revision, hash.hash_revision);
+    theirs.iter().filter(|(_, hash)| revisions(hash) == revisions(own)).map(|(id, hash)| (*id, hash.hash)).collect()
 }
 
 /// Whether the store is known to have a key at a revision. If it has none, two right members can differ: as in etcd, the hash

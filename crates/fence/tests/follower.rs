@@ -12,7 +12,7 @@ use dolmen_fence::key_hashes::{Action, Answer, Comparison, Input};
 use dolmen_fence::timeline::may_found;
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Handle, Started};
-use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+use dolmen_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use dolmen_proto::raftpb::{Entry, Message, MessageType};
 use prost::Message as _;
 
@@ -25,6 +25,8 @@ struct Follower {
     handle: Handle,
     /// The index and the term of its last entry.
     last: (u64, u64),
+    /// If the others run etcd: the compact revision of their hashes at this member's compact revision.
+    etcd: Option<i64>,
 }
 
 impl Follower {
@@ -33,7 +35,7 @@ impl Follower {
         let config = common::config(1, FOUNDERS);
         let started = dolmen_node::start(Arc::new(SimDisk::new(1)), &options, config, Mono(0)).unwrap();
         let handle = Handle::new(started.node.shared().clone(), || Mono(0));
-        let mut follower = Self { started, handle, last: (FOUNDERS, 1) };
+        let mut follower = Self { started, handle, last: (FOUNDERS, 1), etcd: None };
         follower.apply(Vec::new());
         follower
     }
@@ -41,6 +43,14 @@ impl Follower {
     fn put(&mut self) {
         let put = Some(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
         self.apply(InternalRaftRequest { put, ..InternalRaftRequest::default() }.encode_to_vec());
+    }
+
+    /// Deletes the key, and compacts at that revision.
+    fn empty_and_compact(&mut self) {
+        let delete_range = Some(DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() });
+        self.apply(InternalRaftRequest { delete_range, ..InternalRaftRequest::default() }.encode_to_vec());
+        let compaction = Some(CompactionRequest { revision: self.handle.reader().revision(), physical: false });
+        self.apply(InternalRaftRequest { compaction, ..InternalRaftRequest::default() }.encode_to_vec());
     }
 
     fn apply(&mut self, data: Vec<u8>) {
@@ -84,7 +94,13 @@ impl Follower {
                     let answer = Answer::Hash(HashKv { hash: own.hash.wrapping_add(difference), ..own });
                     Input::Answers([2, 3].map(|id| (common::id_of(id), answer)).into())
                 }
-                Action::Done(outcome) => return (asked, outcome),
+                Action::AskEtcd { revision, .. } => {
+                    let answer = |compact_revision| HashKv { compact_revision, ..hash_at(revision) };
+                    let answers =
+                        self.etcd.map(|before| [2, 3].map(|id| (common::id_of(id), Answer::Hash(answer(before)))));
+                    Input::EtcdAnswers(answers.into_iter().flatten().collect())
+                }
+                Action::Done(keys) => return (asked, keys.map(|keys| keys.outcome)),
             };
         }
     }
@@ -106,6 +122,20 @@ fn a_difference_is_checked_at_the_newest_revisions_only_in_a_store_without_keys(
     assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![1, 0], outvoted.clone()));
     follower.put();
     assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![2], outvoted));
+}
+
+#[test]
+fn etcds_hash_of_a_store_without_keys_counts_only_when_its_compaction_has_finished() {
+    let (mut follower, outvoted) = (Follower::new(), Some(Outcome::Outvoted([2, 3].map(common::id_of).into())));
+    follower.put();
+    follower.empty_and_compact();
+    for (etcd, wanted) in [(Some(3), None), (Some(-1), outvoted.clone()), (None, outvoted.clone())] {
+        follower.etcd = etcd;
+        assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![3, 0], wanted), "{etcd:?}");
+    }
+    follower.etcd = Some(3);
+    follower.put();
+    assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![4], outvoted));
 }
 
 #[test]

@@ -31,7 +31,8 @@ use crate::txn::{self, ReadError};
 use crate::unread::{DeferredRead, Unread};
 use crate::users;
 use crate::{
-    Applied, ApplyError, Compaction, ConfChangeContext, FatalError, Machine, Op, Outcome, Response, TableChange,
+    Applied, ApplyError, Compaction, ConfChangeContext, FOUNDING_TERM, FatalError, Machine, Op, Outcome, Response,
+    TableChange,
 };
 
 /// The content of a normal entry.
@@ -124,6 +125,8 @@ pub(crate) struct Work {
     phase: Phase,
     /// The last record that the entry had to wait for.
     waited_for: Option<Revision>,
+    /// Whether the running hash begins again after this entry.
+    resets_chain: bool,
 }
 
 enum Phase {
@@ -194,6 +197,7 @@ impl Machine {
             op: None,
             phase: Phase::Entry(entry.r#type),
             waited_for: None,
+            resets_chain: false,
         });
     }
 
@@ -251,7 +255,6 @@ impl Machine {
     fn done(&mut self, work: &Work, outcome: Outcome, first_op: usize) -> Progress {
         self.applied = work.index;
         self.applied_term = work.term;
-        self.chain.extend(work.term, &work.data);
         self.dirty = true;
         let made = match &outcome {
             Outcome::Request { result: Ok(_), changes, sliced, .. } => {
@@ -267,6 +270,14 @@ impl Machine {
                 time_ms: work.time,
                 op: op.clone(),
             });
+        }
+        if let Some(hash) = &mut self.table_hash {
+            hash.apply(&self.ops[first_op..]);
+        }
+        if work.resets_chain {
+            self.reset_chain();
+        } else {
+            self.chain.extend(work.term, &work.data);
         }
         // An entry of a shadow contains many revisions, whose authors and times `mirror` has already recorded.
         if let Some(revision) = made.filter(|_| work.op != Some(Op::Mirror)) {
@@ -294,6 +305,7 @@ impl Machine {
             DecodedEntry::Nothing | DecodedEntry::V2(_) => Ok(Ok(Outcome::Empty)),
             DecodedEntry::Request(request) => self.start_request(request, work, wanted),
             DecodedEntry::ConfChange(change, context) => {
+                work.resets_chain = work.term == FOUNDING_TERM;
                 // A change without a member is treated as one of an unknown member.
                 let members = context.map_or(Err(ApplyError::MemberNotFound), |it| self.change_members(&change, *it));
                 Ok(Ok(Outcome::ConfChange { id: change.id, result: members }))
@@ -308,6 +320,7 @@ impl Machine {
         wanted: &dyn Fn(u64) -> bool,
     ) -> Result<Result<Outcome, Phase>, FatalError> {
         (work.time, work.op) = (self.times.of_entry(request.time, work.now), Some(Op::of(&request)));
+        work.resets_chain = request.reset_chain;
         authors::encode(&request, &mut self.author);
         let header = request.header.take().unwrap_or_default();
         let id = if header.id == 0 { request.id } else { header.id };

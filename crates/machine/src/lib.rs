@@ -54,6 +54,7 @@ mod shrink;
 mod snapshot_file;
 pub mod snapshot_stream;
 mod table_changes;
+mod table_hash;
 mod timeline;
 mod times;
 pub mod txn;
@@ -83,7 +84,7 @@ use authors::Authors;
 pub use backfill::{Backfill, BackfillProgress, Past};
 pub use branch::branch;
 use chain::CHAIN;
-pub use chain::Chain;
+pub use chain::{Chain, FOUNDING_TERM};
 pub use conf_state::follow_conf_change;
 pub use downgrade::Downgrade;
 pub use error::ApplyError;
@@ -99,6 +100,7 @@ pub use purges::Purges;
 pub use quotas::Quotas;
 pub use shrink::Shrink;
 pub use table_changes::{TableChange, TableChanges};
+use table_hash::TableHash;
 pub use timeline::{InvalidTimelineId, Origin, Timeline, TimelineId};
 use times::LogClock;
 pub use times::Times;
@@ -216,6 +218,8 @@ pub struct Machine {
     applied: Index,
     applied_term: Term,
     chain: Chain,
+    /// See [`Machine::table_hash`].
+    table_hash: Option<TableHash>,
     timeline: Option<Timeline>,
     /// Table changes since the last [`Machine::commit`].
     ops: Vec<TableOp>,
@@ -268,6 +272,7 @@ impl Machine {
             applied: Index::ZERO,
             applied_term: Term::ZERO,
             chain: Chain::default(),
+            table_hash: None,
             timeline: None,
             ops: Vec::new(),
             compaction: None,
@@ -309,6 +314,8 @@ impl Machine {
             .get(Table::Meta, CHAIN.as_bytes())
             .and_then(|bytes| Chain::from_bytes(bytes))
             .unwrap_or(Chain { from: self.applied, value: 0 });
+        let covers_founding = self.chain.from == Index::ZERO && self.applied > Index::ZERO;
+        self.table_hash = covers_founding.then(|| TableHash::of(tables));
         self.timeline = Timeline::load(tables, &mut self.ops);
         self.times.load(tables);
         self.clock = LogClock::new(&self.times);

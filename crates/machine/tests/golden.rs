@@ -11,6 +11,7 @@
 //! > as NAME [REVISION] | as -     the user of the next requests; `as -`: none
 //! > auth on|off    > login NAME PREFIX    > user NAME [ROLE]    > role NAME [read|write|both KEY [END]]    > users
 //! > downgrade [X.Y.Z|off]    > version X.Y.Z    > compact N     > empty    > junk HEX    > term N    > chain
+//! > reset-chain
 //! > reopen                                             commits, syncs, and opens the store again
 //! ```
 //! A COMPARE is `FIELD KEY [END] OPERATOR VALUE` in one word with commas: `value,a,=,1`. `END` is `\0` for an open end.
@@ -488,6 +489,7 @@ impl World {
                 return String::new();
             }
             "empty" => return self.entry(EntryType::EntryNormal, Vec::new()),
+            "reset-chain" => return self.request(dolmen_machine::Chain::reset_request()),
             "junk" => {
                 let byte = |at| u8::from_str_radix(&words[0][at..at + 2], 16).expect("hex");
                 return self.entry(EntryType::EntryNormal, (0..words[0].len()).step_by(2).map(byte).collect());

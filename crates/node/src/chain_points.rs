@@ -13,6 +13,8 @@ pub struct ChainPoint {
     pub value: u32,
     /// The revision of the key space after that entry. Unlike the hash, it also depends on the state before `from`.
     pub revision: i64,
+    /// [`Machine::table_hash`](dolmen_machine::Machine::table_hash) after that entry.
+    pub tables: Option<u32>,
 }
 
 /// Samples of the hash are kept at log indexes that are multiples of these intervals. Members compare every few
@@ -36,8 +38,7 @@ impl ChainPoints {
         index.get().is_multiple_of(FINE)
     }
 
-    /// Records the current state of the chain. A chain that restarts with an installed snapshot discards the points before
-    /// it.
+    /// Records the current state of the chain. A chain that begins again discards the points before it.
     pub(crate) fn note(&mut self, point: ChainPoint) {
         if self.last.is_some_and(|last| last.from != point.from) {
             *self = Self::default();
@@ -73,6 +74,7 @@ mod tests {
             from: Index::new(from),
             value: index as u32,
             revision: 1,
+            tables: None,
         }
     }
 

@@ -75,7 +75,7 @@ pub use node::{
 pub use peers::{NoStreams, PeerAddress, PeerReceiver, PeerSender, RaftSink};
 pub use request::{ProposeKind, Reply, ReplyAddress, Request, RequestError, Sender, Sink, Submission};
 pub use role::Role;
-pub use shared::{Agreement, Handle, Shared, SlowApply, Status};
+pub use shared::{Agreement, ComparisonCount, Handle, Shared, SlowApply, Status};
 pub use stall::Stall;
 pub use start::{
     BALLAST_BYTES, Bootstrap, Identity, Layout, StartError, StartOptions, Started, check, check_empty_store, check_log,

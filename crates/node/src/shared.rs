@@ -1,11 +1,12 @@
 //! State of the node that other threads can read without asking it: atomics and replaceable values, never a lock held for
 //! long.
 
+mod comparison;
 mod raft_status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +25,8 @@ use dolmen_types::quorum::Voter;
 use dolmen_types::{ClusterId, Index, LeaseId, MemberId, Revision, Term};
 use parking_lot::{Mutex, RwLock};
 
+use self::comparison::ComparisonState;
+pub use self::comparison::{Agreement, ComparisonCount};
 use self::raft_status::{PublishedRaftStatus, RaftStatus};
 use crate::chain_points::{ChainPoint, ChainPoints};
 use crate::disk_space::{Disk, DiskSpace, DiskState, LogRetention};
@@ -60,26 +63,6 @@ impl Status {
     /// Whether this member serves all calls: it votes, or is a read replica.
     pub fn serves_clients(&self) -> bool {
         !self.is_learner || self.is_read_replica
-    }
-}
-
-/// The result of comparing this member's state with that of the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Agreement {
-    /// No difference is known.
-    Agrees,
-    /// Members differ, and there is no majority that agrees.
-    Split,
-    /// A majority agrees on a different state: this member must not serve its data.
-    Outvoted,
-    /// A rescued member has continued the cluster without this one, which must not serve its data either.
-    Superseded,
-}
-
-impl Agreement {
-    /// Whether this member serves no keys until it is restarted.
-    pub fn is_fenced(self) -> bool {
-        matches!(self, Self::Outvoted | Self::Superseded)
     }
 }
 
@@ -138,8 +121,7 @@ pub struct Shared {
     backfill_progress: Arc<Mutex<Option<BackfillProgress>>>,
     quotas: Arc<Quotas>,
     table_changes: Arc<TableChanges>,
-    agreement: AtomicU8,
-    withholds_snapshots: AtomicBool,
+    comparison: ComparisonState,
     timeline: TimelineState,
     disk: Disk,
     chain: Mutex<ChainPoints>,
@@ -207,8 +189,7 @@ impl Shared {
             backfill_progress: machine.backfill_progress().clone(),
             quotas: machine.quotas().clone(),
             table_changes: machine.table_changes().clone(),
-            agreement: AtomicU8::new(Agreement::Agrees as u8),
-            withholds_snapshots: AtomicBool::new(false),
+            comparison: ComparisonState::default(),
             timeline: TimelineState::default(),
             disk: Disk::default(),
             chain: Mutex::default(),
@@ -289,19 +270,6 @@ impl Shared {
 
     pub(crate) fn set_stalled_voters(&self, ids: &[u64]) {
         ids.clone_into(&mut self.stalled_voters.lock());
-    }
-
-    pub(crate) fn agreement(&self) -> Agreement {
-        match self.agreement.load(Ordering::Relaxed) {
-            agreement if agreement == Agreement::Superseded as u8 => Agreement::Superseded,
-            agreement if agreement == Agreement::Outvoted as u8 => Agreement::Outvoted,
-            agreement if agreement == Agreement::Split as u8 => Agreement::Split,
-            _ => Agreement::Agrees,
-        }
-    }
-
-    pub(crate) fn withholds_snapshots(&self) -> bool {
-        self.withholds_snapshots.load(Ordering::Relaxed) || self.agreement() == Agreement::Outvoted
     }
 
     pub(crate) fn note_slow_apply(&self, slow: SlowApply) {
@@ -592,28 +560,6 @@ impl Handle {
     /// Records what [`Handle::timeline_conflicts`] returns.
     pub fn set_timeline_conflicts(&self, conflicts: Vec<String>) {
         *self.shared.timeline.conflicts.write() = conflicts;
-    }
-
-    /// The result of the last comparison with other members.
-    pub fn agreement(&self) -> Agreement {
-        self.shared.agreement()
-    }
-
-    /// Records the result of comparing this member's state with the others'. `Outvoted` and `Superseded` are permanent,
-    /// because a wrong state does not correct itself.
-    pub fn set_agreement(&self, agreement: Agreement) {
-        self.shared.agreement.fetch_max(agreement as u8, Ordering::Relaxed);
-        if agreement == Agreement::Agrees {
-            let (split, agrees) = (Agreement::Split as u8, agreement as u8);
-            // If this fails, the value is already the new one, or one of the permanent ones, `Outvoted` and
-            // `Superseded`.
-            let _other = self.shared.agreement.compare_exchange(split, agrees, Ordering::Relaxed, Ordering::Relaxed);
-        }
-    }
-
-    /// Sets whether followers that need a snapshot wait for the next comparison of this member's state.
-    pub fn withhold_snapshots(&self, withholds: bool) {
-        self.shared.withholds_snapshots.store(withholds, Ordering::Relaxed);
     }
 
     /// Whether this member receives new writes: it has a leader, has disk space for new entries, and does not lag.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dolmen_env::{Attachment, Disk, DiskLock, Mono};
-use dolmen_machine::{ConfChangeContext, Machine, Member, OpenError, Origin, Timeline};
+use dolmen_machine::{ConfChangeContext, FOUNDING_TERM, Machine, Member, OpenError, Origin, Timeline};
 use dolmen_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use dolmen_proto::walpb;
 use dolmen_raft::{MemoryStorage, RawNode};
@@ -19,9 +19,6 @@ use crate::identity::{cluster_id, timeline_id};
 use crate::node::{Config, Node, Parts};
 use crate::role::Role;
 use crate::shared::Shared;
-
-/// The term of a new cluster's first entries, in which no votes are cast.
-const FOUNDING_TERM: Term = Term::new(1);
 
 /// The size of a ballast file, which reserves space for when the disk is full: as much as etcd preallocates for its
 /// next WAL segment.
@@ -527,8 +524,8 @@ fn in_term(state: HardState, term: Term) -> HardState {
     if Term::new(state.term) < term { HardState { term: term.get(), vote: 0, ..state } } else { state }
 }
 
-/// The first entries of a new cluster, which are the same on each member: one configuration change per member, by ascending
-/// id.
+/// The first entries of a new cluster: one configuration change per member, by ascending id. All founders add the same
+/// ids, but they may know each other by different names.
 fn bootstrap_entries(members: &[Member]) -> Vec<Entry> {
     let mut members: Vec<&Member> = members.iter().collect();
     members.sort_by_key(|member| member.id);

@@ -2,7 +2,7 @@
 //!
 //! Members of different releases exchange these, so fields may be added but never renamed, and unknown ones are ignored.
 
-pub use dolmen_fence::agreement::PeerPoint;
+pub use dolmen_fence::agreement::ChainReport;
 pub use dolmen_fence::timeline::TimelineReport;
 use dolmen_machine::Member;
 pub use dolmen_node::peers::MAY_PROMOTE_PATH;
@@ -149,12 +149,6 @@ pub struct SpaceReport {
     pub unable: Vec<u64>,
 }
 
-/// The response at [`CHAIN_PATH`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChainReport {
-    pub points: Vec<PeerPoint>,
-}
-
 /// The last index that a request to [`CHAIN_PATH`] asks for.
 pub fn chain_limit(query: &str) -> Index {
     parameter(query, "index").map_or(Index::MAX, Index::new)
@@ -250,6 +244,7 @@ mod tests {
         let chain = br#"{"points":[{"index":64,"term":2,"from":0,"value":4000000000,"more":1}]}"#;
         let point = decode::<ChainReport>(chain).expect("points").points[0];
         assert_eq!((point.index.get(), point.value, point.revision), (64, 4_000_000_000, None));
+        assert!(point.tables.is_none() && !decode::<ChainReport>(chain).expect("points").accepts_reset);
         assert_eq!(decode::<ChainReport>(b"junk"), None);
     }
 

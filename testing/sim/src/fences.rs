@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dolmen_fence::agreement::{self, Outcome, PeerPoint};
+use dolmen_fence::agreement::{self, ChainReport, Outcome};
 use dolmen_fence::key_hashes::{self, Answer};
 use dolmen_fence::timeline::{self, TimelineReport};
 use dolmen_machine::{Machine, Origin, Timeline, TimelineId};
-use dolmen_mvcc::RangeError;
+use dolmen_mvcc::{RangeError, RangeOptions};
 use dolmen_node::{Agreement, Handle, ProposeKind, Request};
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
-use dolmen_types::{Index, MemberId, Term, error_chain};
+use dolmen_types::{Index, KeyRange, MemberId, Term, error_chain};
 use prost::Message;
 
 use crate::member::Member;
@@ -23,6 +23,9 @@ use crate::mutants::{self, Mutant};
 use crate::plan::MS;
 use crate::service_calls::{Purpose, Service};
 use crate::world::{Event, World};
+
+/// What a diverged member has written to its store alone.
+const STRAY_KEY: &[u8] = b"stray";
 
 /// Why members must be fenced.
 pub(crate) enum Cause {
@@ -63,7 +66,7 @@ pub(crate) enum TimelineTask {
 
 pub(crate) enum CompareEvent {
     AskForPoints,
-    Points(Vec<(MemberId, Vec<PeerPoint>)>),
+    Points(Vec<(MemberId, ChainReport)>),
     BeginKeys,
     Keys(key_hashes::Input),
     Timeline(TimelineTask, timeline::Input),
@@ -106,17 +109,18 @@ impl World {
     }
 
     pub(crate) fn compare(&mut self, node: usize, event: CompareEvent) -> Result<(), String> {
-        let Some(own) = self.members[node].handle().filter(|own| !own.agreement().is_fenced()) else { return Ok(()) };
+        let is_superseded = |own: &Handle| own.agreement() == Agreement::Superseded;
+        let Some(own) = self.members[node].handle().filter(|own| !is_superseded(own)) else { return Ok(()) };
         match event {
             CompareEvent::AskForPoints => {
-                let points = |theirs: Handle| agreement::points(&theirs, Index::MAX);
+                let points = |theirs: Handle| agreement::report(&theirs, Index::MAX);
                 let answers = self.ask_others(node, |_, theirs| theirs.map(points).unwrap_or_default());
                 self.deliver_result(node, CompareEvent::Points(answers));
                 Ok(())
             }
             CompareEvent::Points(mut answers) => {
                 if self.options.mutant == Some(Mutant::CompareAnyIndex) {
-                    let newest = answers.iter_mut().filter_map(|(_, points)| points.last_mut());
+                    let newest = answers.iter_mut().filter_map(|(_, report)| report.points.last_mut());
                     newest.for_each(|point| point.index = own.status().applied);
                 }
                 self.schedule_round(node, CompareEvent::AskForPoints);
@@ -144,6 +148,7 @@ impl World {
                 };
                 key_hashes::Input::Answers(self.ask_others(node, |_, theirs| theirs.map_or(Answer::Failed, answer)))
             }
+            key_hashes::Action::AskEtcd { .. } => key_hashes::Input::EtcdAnswers(Vec::new()),
             key_hashes::Action::Done(outcome) => {
                 self.schedule_round(node, CompareEvent::BeginKeys);
                 return outcome.map_or(Ok(()), |outcome| self.step_agreement(node, agreement::Input::Keys(outcome)));
@@ -159,7 +164,7 @@ impl World {
             self.comparisons(node).agreement = agreement::Monitor::default();
         }
         let state = self.comparisons(node);
-        // Only an outvoted member has actions left, and it takes no further step.
+        // Only an outvoted member has actions left, while it transfers leadership.
         if !state.actions.is_empty() {
             return Ok(());
         }
@@ -173,6 +178,18 @@ impl World {
         while let Some(action) = self.comparisons(node).actions.pop_front() {
             match action {
                 agreement::Action::WithholdSnapshots(withholds) => own.withhold_snapshots(withholds),
+                agreement::Action::ReportWithheld(_, doubt) => {
+                    if doubt != agreement::Doubt::NotCompared && !matches!(self.cause, Some(Cause::Diverged(_))) {
+                        return Err(format!("n{node} has the right data, and withholds a snapshot: {doubt:x?}"));
+                    }
+                }
+                action @ (agreement::Action::HideChain(_) | agreement::Action::ResetChain) => {
+                    return Err(format!("n{node} takes its running hash for that of an earlier release: {action:?}"));
+                }
+                agreement::Action::Resume if has_stray_key(&own) => {
+                    return Err(format!("n{node} serves again with a key that the log has not"));
+                }
+                agreement::Action::Resume => own.clear_outvoted(),
                 agreement::Action::Report(subject, outcome) => {
                     let is_unfounded = outcome.differs() && !matches!(self.cause, Some(Cause::Diverged(_)));
                     if is_unfounded || matches!(outcome, Outcome::Outvoted(_)) && !self.has_diverged(node) {
@@ -265,7 +282,7 @@ impl World {
         let mut machine = opened.map_err(|error| error_chain(&error))?;
         let position = machine.position();
         let mut txn = machine.store_mut().begin();
-        txn.put(&Bytes::from_static(b"stray"), b"", None);
+        txn.put(&Bytes::from_static(STRAY_KEY), b"", None);
         let _changes = txn.finish();
         machine.store_mut().commit(position.index, position.term, Vec::new());
         mutants::write_store(&mut machine);
@@ -301,6 +318,11 @@ impl World {
         };
         node.map(|node| format!("n{node} is not fenced"))
     }
+}
+
+fn has_stray_key(own: &Handle) -> bool {
+    let found = own.reader().range(&KeyRange::Single(Bytes::from_static(STRAY_KEY)), &RangeOptions::default());
+    found.is_ok_and(|found| found.count > 0)
 }
 
 fn proposal(own: &Handle, timeline: &Timeline, term: Term) -> Request {

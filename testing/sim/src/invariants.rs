@@ -59,8 +59,9 @@ impl World {
         }
         let chain = running.node.machine().snapshot_chain();
         let first = *self.chains.entry(applied).or_insert(chain.value);
-        // A snapshot contains the running hash, so it never restarts, and reveals every difference.
-        if (chain.from, chain.value) != (0, first) {
+        // The running hash begins after the founding entries. A snapshot contains it, so it never begins again, and
+        // reveals every difference.
+        if (chain.from, chain.value) != (applied.get().min(self.plan.founders as u64), first) {
             return Err(format!(
                 "n{node} has applied other entries than others up to {applied}: {chain:?}, not {first}"
             ));

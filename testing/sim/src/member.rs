@@ -125,6 +125,16 @@ impl Cluster {
         Self { id: dolmen_node::cluster_id(&ids), peers, founders }
     }
 
+    /// The initial members as the founder at this position writes them into its log. As with SRV records, it knows
+    /// only its own name and numbers the others, so the first entries of all founders differ.
+    fn founders_as_known_to(&self, founder: usize) -> Vec<Peer> {
+        let named = |(at, peer): (usize, &Peer)| {
+            let name = if at == founder { format!("n{at}") } else { at.to_string() };
+            Peer { name, ..peer.clone() }
+        };
+        self.peers[..self.founders].iter().enumerate().map(named).collect()
+    }
+
     /// Position of the member with raft id `id`.
     pub fn position(&self, id: u64) -> Option<usize> {
         self.peers.iter().position(|peer| peer.id.get() == id)
@@ -234,7 +244,7 @@ impl Member {
         let options = StartOptions {
             layout: self.layout.clone(),
             bootstrap: match at < cluster.founders {
-                true => Bootstrap::New { members: cluster.peers[..cluster.founders].to_vec() },
+                true => Bootstrap::New { members: cluster.founders_as_known_to(at) },
                 false => Bootstrap::Join,
             },
             machine: plan.machine(),

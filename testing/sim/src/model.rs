@@ -166,7 +166,7 @@ impl Model {
     pub fn take(&mut self, entry: &Entry) -> Result<bool, String> {
         let at = entry.index as usize - 1;
         if let Some(known) = self.log.get(at) {
-            if (known.term, known.r#type, &known.data) != (entry.term, entry.r#type, &entry.data) {
+            if !is_same_entry(known, entry) {
                 let ids =
                     [known, entry].map(|e| InternalRaftRequest::decode(e.data.clone()).ok().and_then(|r| r.header));
                 return Err(format!(
@@ -358,6 +358,14 @@ impl Model {
     }
 }
 
+/// Whether two members have the same entry at an index. Each founder writes the entries of term 1 itself, so they only
+/// have to add the same member.
+fn is_same_entry(a: &Entry, b: &Entry) -> bool {
+    let added = |entry: &Entry| ConfChange::decode(entry.data.clone()).map(|change| (change.r#type, change.node_id));
+    let is_founding = a.term == 1 && a.r#type == EntryType::EntryConfChange as i32;
+    (a.term, a.r#type) == (b.term, b.r#type) && if is_founding { added(a) == added(b) } else { a.data == b.data }
+}
+
 /// A short description of an entry for the trace.
 pub(crate) fn describe(entry: &Entry) -> String {
     match InternalRaftRequest::decode(entry.data.clone()) {
@@ -496,7 +504,8 @@ impl<'m> Txn<'m> {
     }
 }
 
-/// Removes the headers inside a transaction's response, because their content is not guaranteed.
+/// Removes what is not guaranteed: the headers inside a transaction's response, and the names that founders have given to
+/// members that have not published their own.
 pub(crate) fn normal(response: Response) -> Response {
     fn strip(txn: &mut TxnResponse) {
         for op in &mut txn.responses {
@@ -516,6 +525,10 @@ pub(crate) fn normal(response: Response) -> Response {
         Response::Txn(mut txn) => {
             strip(&mut txn);
             Response::Txn(txn)
+        }
+        Response::Members(mut members) => {
+            members.iter_mut().filter(|member| member.client_urls.is_empty()).for_each(|member| member.name.clear());
+            Response::Members(members)
         }
         other => other,
     }

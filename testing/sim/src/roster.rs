@@ -72,7 +72,7 @@ impl Roster {
             self.members.values().filter(|member| member.is_learner == learner).map(|member| member.id).collect()
         };
         self.history.push((index, (with(false), with(true))));
-        Response::Members(self.members.values().cloned().collect())
+        crate::model::normal(Response::Members(self.members.values().cloned().collect()))
     }
 
     /// Applies a member's published name and client URLs.

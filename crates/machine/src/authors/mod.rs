@@ -35,6 +35,12 @@ const MAX_BYTES: usize = 2 << 20;
 /// Approximate memory for a block in addition to its data.
 const BLOCK_OVERHEAD: usize = 192;
 
+/// The change by which the stored authors belong to the running hash that began at `from`. It must be in the batch that
+/// changes that index: every release deletes authors that belong to another one.
+pub(crate) fn chain_row(from: Index) -> TableOp {
+    write(CHAIN_ROW, Some(&from.get().to_be_bytes()))
+}
+
 /// The known authors of revisions. Can be used on any thread.
 #[derive(Debug, Default)]
 pub struct Authors(RwLock<State>);
@@ -64,7 +70,7 @@ impl Authors {
         let is_same_chain = value(CHAIN_ROW).is_some_and(|stored| stored[..] == chain);
         let last = if is_same_chain || tables.get(Table::Meta, CHAIN.as_bytes()).is_none() { revision } else { 0 };
         if !is_same_chain {
-            ops.push(write(CHAIN_ROW, Some(&chain)));
+            ops.push(chain_row(chain_from));
         }
         for (key, _) in tables.iter(Table::Meta) {
             let Some(first) = key.strip_prefix(PREFIX).and_then(|rest| rest.try_into().ok()).map(i64::from_be_bytes)

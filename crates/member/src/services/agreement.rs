@@ -7,6 +7,9 @@
 //! works with every member, including etcd members, but reads the whole index, so it may take at most a hundredth of
 //! the time, except to confirm a difference.
 //!
+//! A store of an earlier release may have a running hash that differs between right members. Until that is reset, leases
+//! and users are compared in its place.
+//!
 //! Members of another timeline refuse these requests, so they are never compared: see [`super::timeline`].
 //!
 //! ```text
@@ -16,16 +19,18 @@
 //!   there is no majority                 all members report CORRUPT
 //! ```
 //!
-//! Majorities are counted among the voters. Learners are compared, but do not count.
+//! Majorities are counted among the voters. Learners are compared, but do not count. A member that only `HashKV` has
+//! stopped serves again once a majority has its hash.
 //!
-//! This service writes nothing: no log entry, no cluster alarm, and it does not replace any member's data.
+//! This service raises no cluster alarm, and does not replace any member's data. Its only log entry is that reset.
 
 use std::time::{Duration, Instant};
 
 use dolmen_api::ExtraMetrics;
 use dolmen_api::prometheus::Type;
-use dolmen_fence::agreement::{self, Action, Input, Monitor, Outcome, Subject};
+use dolmen_fence::agreement::{self, Action, Doubt, Input, KeysOutcome, Monitor, Outcome, Subject};
 use dolmen_fence::key_hashes::{self, Answer, Comparison};
+use dolmen_machine::Chain;
 use dolmen_mvcc::HashKv;
 use dolmen_node::{Agreement, Handle};
 use dolmen_transport::ext::{CHAIN_PATH, ChainReport};
@@ -33,8 +38,7 @@ use dolmen_types::{Index, MemberId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Services;
-use crate::peers::requests::NoHash;
-use crate::peers::requests::PeerReply;
+use crate::peers::requests::{self, NoHash, Other, PeerReply};
 
 /// Pause between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -46,7 +50,7 @@ pub async fn run(services: Services) {
     let entries = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let _outvoted = found.send(ask_for_points(&services).await).await;
+            let _superseded = found.send(ask_for_points(&services).await).await;
         }
     };
     let keys = async {
@@ -54,30 +58,29 @@ pub async fn run(services: Services) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             if let Some(outcome) = compare_keys(&services, &mut comparison, start.elapsed()).await {
-                let _outvoted = found.send(Input::Keys(outcome)).await;
+                let _superseded = found.send(Input::Keys(outcome)).await;
             }
         }
     };
     tokio::select! {
-        () = until_outvoted(&services, inputs) => {}
+        () = until_superseded(&services, inputs) => {}
         () = entries => {}
         () = keys => {}
-    }
-    while services.node.agreement() == Agreement::Outvoted {
-        tokio::time::sleep(INTERVAL).await;
-        // This member may have been elected since.
-        services.hand_over(&services.others().iter().map(|(id, _)| *id).collect::<Vec<_>>()).await;
     }
 }
 
 /// Acts on the results of all comparisons.
-async fn until_outvoted(services: &Services, mut inputs: mpsc::Receiver<Input>) {
+async fn until_superseded(services: &Services, mut inputs: mpsc::Receiver<Input>) {
     let mut monitor = Monitor::default();
     carry_out(services, monitor.step(&services.node, Input::Start)).await;
-    while !services.node.agreement().is_fenced()
+    while services.node.agreement() != Agreement::Superseded
         && let Some(input) = inputs.recv().await
     {
-        carry_out(services, monitor.step(&services.node, input)).await;
+        let actions = monitor.step(&services.node, input);
+        for subject in Subject::ALL {
+            services.node.set_comparisons(subject.name(), monitor.count(subject));
+        }
+        carry_out(services, actions).await;
     }
 }
 
@@ -85,10 +88,47 @@ async fn carry_out(services: &Services, actions: Vec<Action>) {
     for action in actions {
         match action {
             Action::WithholdSnapshots(withholds) => services.node.withhold_snapshots(withholds),
+            Action::ReportWithheld(members, doubt) => log_withheld(&members, &doubt),
             Action::Report(subject, outcome) => log(subject, &outcome),
             Action::HandOver(majority) => services.hand_over(&majority).await,
             Action::SetAgreement(agreement) => services.node.set_agreement(agreement),
+            Action::Resume => {
+                services.node.clear_outvoted();
+                tracing::warn!("this member's keys and values agree with the majority again, and it serves them again");
+            }
+            Action::HideChain(hides) => {
+                services.node.hide_chain(hides);
+                if hides {
+                    tracing::info!(
+                        "the hash of applied entries that an earlier release has stored differs between members, which \
+                         proves no fault; leases and users are compared in its place until all members are upgraded"
+                    );
+                }
+            }
+            Action::ResetChain => match services.propose(Chain::reset_request()).await {
+                Ok(_) => tracing::info!("reset the hash of applied entries that an earlier release has stored"),
+                Err(error) => tracing::debug!(%error, "cannot reset the hash of applied entries"),
+            },
         }
+    }
+}
+
+fn shown(ids: &[MemberId]) -> String {
+    ids.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn log_withheld(members: &[MemberId], doubt: &Doubt) {
+    match doubt {
+        Doubt::NotCompared => tracing::info!(
+            members = shown(members),
+            "withheld a snapshot until this member had compared its data with the others after its start"
+        ),
+        Doubt::DiffersFrom(others) => tracing::warn!(
+            members = shown(members),
+            differs_from = shown(others),
+            remedy = "compare the members with etcdctl endpoint hashkv, and stop the one whose data is wrong",
+            "withholding a snapshot: this member's data differs from that of others, and no majority confirms it"
+        ),
     }
 }
 
@@ -97,8 +137,8 @@ fn log(subject: Subject, outcome: &Outcome) {
         Subject::Entries => "applied entries",
         Subject::Revisions => "revision",
         Subject::Keys => "keys and values",
+        Subject::Tables => "leases, users and roles",
     };
-    let shown = |ids: &[MemberId]| ids.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ");
     match outcome {
         Outcome::Same(_) => {}
         Outcome::Others(ids) => tracing::error!(
@@ -129,23 +169,42 @@ fn log(subject: Subject, outcome: &Outcome) {
 
 /// Asks the others for their running hashes and revisions.
 async fn ask_for_points(services: &Services) -> Input {
-    let points = |reply: PeerReply| reply.decode::<ChainReport>().unwrap_or_default().points;
-    Input::Points(services.ask_others(CHAIN_PATH).await.into_iter().map(|(id, reply)| (id, points(reply))).collect())
+    let report = |reply: PeerReply| match reply {
+        PeerReply::FromEtcd => ChainReport::of_etcd(),
+        reply => reply.decode().unwrap_or_default(),
+    };
+    Input::Points(services.ask_others(CHAIN_PATH).await.into_iter().map(|(id, reply)| (id, report(reply))).collect())
 }
 
 /// Runs one round of the comparison of `HashKV`.
-async fn compare_keys(services: &Services, comparison: &mut Comparison, now: Duration) -> Option<Outcome> {
+async fn compare_keys(services: &Services, comparison: &mut Comparison, now: Duration) -> Option<KeysOutcome> {
     let mut input = key_hashes::Input::Begin { now };
     loop {
         input = match comparison.step(&services.node, input) {
             key_hashes::Action::Hash { revision } => hash(services, revision).await,
             key_hashes::Action::Ask { revision, work } => {
-                let replies = services.hashes_of_others(revision, work).await;
-                key_hashes::Input::Answers(replies.into_iter().map(|(id, reply)| (id, answer(reply))).collect())
+                key_hashes::Input::Answers(ask_for_hashes(services, &services.others(), revision, work).await)
+            }
+            key_hashes::Action::AskEtcd { revision, work } => {
+                let replies = services.ask_others(CHAIN_PATH).await;
+                let runs_dolmen =
+                    |id| replies.iter().any(|(other, reply)| *other == id && matches!(reply, PeerReply::Said(_)));
+                let others: Vec<Other> = services.others().into_iter().filter(|(id, _)| !runs_dolmen(*id)).collect();
+                key_hashes::Input::EtcdAnswers(ask_for_hashes(services, &others, revision, work).await)
             }
             key_hashes::Action::Done(outcome) => return outcome,
         };
     }
+}
+
+async fn ask_for_hashes(
+    services: &Services,
+    others: &[Other],
+    revision: i64,
+    work: Duration,
+) -> Vec<(MemberId, Answer)> {
+    let replies = requests::hashes(&services.client, services.node.status().cluster_id, others, revision, work).await;
+    replies.into_iter().map(|(id, reply)| (id, answer(reply))).collect()
 }
 
 fn answer(reply: Result<HashKv, NoHash>) -> Answer {
@@ -171,15 +230,26 @@ async fn hash(services: &Services, revision: i64) -> key_hashes::Input {
     key_hashes::Input::Hashed { hash, took: begin.elapsed() }
 }
 
-/// The metric for the agreement of this member's state with the others.
+/// The metrics for the agreement of this member's state with the others.
 pub fn families(node: Handle) -> ExtraMetrics {
     Box::new(move |page| {
         let help = "Whether this member agrees with the others: 0 yes, 1 they differ without a majority, 2 it is outvoted, 3 a rescue has superseded it.";
         page.single("dolmen_divergence", Type::Gauge, help, f64::from(node.agreement() as u8));
+        let counts = Subject::ALL.map(|subject| ([("subject", subject.name())], node.comparisons(subject.name())));
+        let name = "dolmen_comparisons_total";
+        page.family(name, Type::Counter, "Comparisons of this member's state with that of at least one other member.");
+        counts.iter().for_each(|(labels, count)| page.sample(name, labels, count.total as f64));
+        let name = "dolmen_comparison_differs";
+        page.family(
+            name,
+            Type::Gauge,
+            "Whether the last comparison found a member that differs, even if it is not confirmed yet.",
+        );
+        counts.iter().for_each(|(labels, count)| page.sample(name, labels, f64::from(count.differs)));
     })
 }
 
 /// This member's running hashes up to an index.
 pub fn report(node: &Handle, last: Index) -> ChainReport {
-    ChainReport { points: agreement::points(node, last) }
+    agreement::report(node, last)
 }

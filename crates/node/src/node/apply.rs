@@ -143,8 +143,8 @@ impl Node {
     /// Publishes the running hash to other threads.
     pub(super) fn note_chain(&self) {
         let (chain, index, term) = (self.machine.chain(), self.machine.applied(), self.machine.applied_term());
-        let revision = self.machine.store().revision();
-        self.cx.shared.note_chain(ChainPoint { index, term, from: chain.from, value: chain.value, revision });
+        let (revision, tables) = (self.machine.store().revision(), self.machine.table_hash());
+        self.cx.shared.note_chain(ChainPoint { index, term, from: chain.from, value: chain.value, revision, tables });
     }
 
     /// Whether an entry can be applied now.

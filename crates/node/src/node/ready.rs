@@ -55,13 +55,18 @@ impl Node {
         if MemberId::new(message.to).is_some_and(|to| self.send_from_log(to)) {
             return;
         }
-        let source = if self.may_send_snapshot() { self.snapshot_source() } else { None };
+        let source = if self.may_send_snapshot() {
+            self.snapshot_source()
+        } else {
+            self.cx.shared.note_denied_snapshot(MemberId::new(message.to));
+            None
+        };
         let Some(source) = source else {
             self.raft.report_snapshot(message.to, false);
             return;
         };
         let position = self.machine.position();
-        message.chain = Some(self.machine.snapshot_chain());
+        message.chain = Some(self.snapshot_chain());
         message.snapshot = Some(Snapshot {
             data: self.machine.snapshot_message_data(),
             metadata: Some(SnapshotMetadata {

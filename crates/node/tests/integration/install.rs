@@ -340,7 +340,11 @@ fn an_interrupted_installation_leaves_store_and_log_consistent() {
                 }
                 assert_eq!(member.log_state(), (INDEX, TERM, INDEX), "{what}");
                 let chain = member.node.machine().snapshot_chain();
-                assert_eq!((Some(chain), chain.from), (message.chain, 0), "{what}: the running hash came with it");
+                assert_eq!(
+                    (Some(chain), chain.from),
+                    (message.chain, FOUNDED),
+                    "{what}: the running hash came with it"
+                );
                 let state = member.node.raft().storage().hard_state();
                 assert_eq!((state.term, state.commit), (TERM, INDEX), "{what}");
                 member.turn(puts(1, TERM, (INDEX, TERM), 2, INDEX)).unwrap_or_else(|error| panic!("{what}: {error}"));

@@ -1072,6 +1072,9 @@ pub struct InternalRaftRequest {
     /// Of our own: only in the log of a client shadow, which has no other member.
     #[prost(message, optional, tag = "7020")]
     pub mirror: ::core::option::Option<InternalMirrorRequest>,
+    /// Of our own: the running hash begins again after this entry. A read of the alarms stands beside it, too.
+    #[prost(bool, tag = "7021")]
+    pub reset_chain: bool,
 }
 /// What a client shadow has read from etcd.
 #[derive(Clone, PartialEq, ::prost::Message)]
