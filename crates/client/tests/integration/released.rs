@@ -1,4 +1,4 @@
-//! The public items of the released `dolmen-client` (up to 0.5.0), used as a program would use them. If this file no longer
+//! The public items of the released `dolmen-client` (up to 0.6.0), used as a program would use them. If this file no longer
 //! compiles, neither does such a program: keep the old item, as an alias if need be. Only ever add to this file.
 //!
 //! The messages' fields are listed in `crates/server/tests/outside/released`.
@@ -25,6 +25,7 @@ const _: () = {
     let _ = added_in_0_2_0;
     let _ = added_in_0_3_0;
     let _ = added_in_0_5_0;
+    let _ = added_in_0_6_0;
     let _ = (inspection, forwarding, probing);
 };
 
@@ -261,6 +262,14 @@ async fn added_in_0_5_0(client: Client) -> Result<(), Error> {
     let page: Option<pb::RangeResponse> = pages.next().await?;
     let _: (i64, Option<Bytes>) = (pages.revision(), page.and_then(|page| next_page_key(&page.kvs, page.more)));
     Ok(())
+}
+
+async fn added_in_0_6_0(client: Client, error: Error) -> Result<(), Error> {
+    let config: &Config = client.config();
+    let _: [bool; 3] = [config.authenticates("url"), config.withholds_login("url"), error.is_login_withheld()];
+    let _: [Client; 2] = [client.without_login(), client.anonymous()];
+    let _: pb::ResponseHeader = client.identify().await?;
+    client.dial().await
 }
 
 async fn forwarding(config: Config, headers: http::HeaderMap, error: Error) -> Result<(), Error> {

@@ -12,6 +12,7 @@ fn compressed_and_appended_authors_are_read() {
         "authors-0.3.0.tar.gz",
         "authors-0.4.0.tar.gz",
         "authors-0.5.0.tar.gz",
+        "authors-0.6.0.tar.gz",
     ] {
         let mut sample = Sample::from_archive(archive);
         sample.start("--data-dir=data");

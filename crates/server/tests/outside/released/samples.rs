@@ -17,6 +17,7 @@ const RELEASES: &[Release] = &[
     Release { archive: "samples-0.3.0.tar.gz", hash: 400_751_255, lease: "30a3a2cc6d5d4b08" },
     Release { archive: "samples-0.4.0.tar.gz", hash: 3_103_960_945, lease: "30a3a2cfe9998e08" },
     Release { archive: "samples-0.5.0.tar.gz", hash: 657_599_675, lease: "30a3a2da430f9c08" },
+    Release { archive: "samples-0.6.0.tar.gz", hash: 3_147_131_853, lease: "30a3a2e214e26e08" },
 ];
 
 /// The last revision of the samples.

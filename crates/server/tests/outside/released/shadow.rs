@@ -10,8 +10,12 @@ use serde_json::{Value, json};
 use super::sample::{CLIENT_SOCKET, IDENTITY, Sample, TIMEOUT, output_of, said};
 
 /// Client shadows with their backups.
-const WITH_BACKUPS: [&str; 3] =
-    ["client-shadow-0.3.0.tar.gz", "client-shadow-0.4.0.tar.gz", "client-shadow-0.5.0.tar.gz"];
+const WITH_BACKUPS: [&str; 4] = [
+    "client-shadow-0.3.0.tar.gz",
+    "client-shadow-0.4.0.tar.gz",
+    "client-shadow-0.5.0.tar.gz",
+    "client-shadow-0.6.0.tar.gz",
+];
 
 #[test]
 fn a_shadow_resumes_with_its_history_and_its_report() {
@@ -141,6 +145,7 @@ fn check_restores_around_the_gap(archive: &str) {
 fn a_command_finds_a_shadow_by_the_record_of_a_release() {
     check_record("client-shadow-0.4.0.tar.gz", "host/run/dolmen-shadow-root/a430be02c4bd");
     check_record("client-shadow-0.5.0.tar.gz", "host/run/dolmen-shadow-root/8bdeea4c433c");
+    check_record("client-shadow-0.6.0.tar.gz", "host/run/dolmen-shadow-root/9325e5796955");
 }
 
 /// `registration`: the shadow's record without its extension, which is also the directory of its socket.
