@@ -482,9 +482,9 @@ mod tests {
                 FlagError::Usage("invalid value \"old\" for flag -initial-cluster-state: invalid value".into()),
             ),
             (
-                &["--v2-deprecation=not-yet"],
+                &["--v2-deprecation=later"],
                 FlagError::Usage(
-                    "invalid value \"not-yet\" for flag -v2-deprecation: invalid value \"not-yet\"".into(),
+                    "invalid value \"later\" for flag -v2-deprecation: invalid value \"later\"".into(),
                 ),
             ),
             (

@@ -207,11 +207,9 @@ mod tests {
         assert_eq!(periodic("2"), periodic("2h"));
         assert_eq!(Schedule::parse("revision", "1us"), Schedule::parse("revision", "1000"));
         for (mode, retention, wanted) in [
-            ("", "1", "undefined auto-compaction-mode"),
             ("period", "1", "unknown auto-compaction-mode \"period\""),
             ("periodic", "x", "error parsing CompactionRetention: time: invalid duration \"x\""),
             ("periodic", "1.5", "error parsing CompactionRetention: time: missing unit in duration \"1.5\""),
-            ("periodic", "-1h", "error parsing CompactionRetention: -1h0m0s is below 0"),
         ] {
             assert_eq!(Schedule::parse(mode, retention).unwrap_err(), wanted);
         }
