@@ -83,6 +83,8 @@ pub struct Values {
     file: Option<String>,
     /// See [`drops_v2`]. A configuration file has no key for it, and so does not replace it.
     pub drops_v2: bool,
+    /// Whether `--discovery` names a service, which only a first start would ask.
+    pub has_v2_discovery: bool,
 }
 
 /// Variables that etcd reads without having a flag of that name.
@@ -204,10 +206,21 @@ impl Values {
             .collect();
         // Current names first, because old ones only apply if the current one is unset.
         found.sort_by_key(|(name, ..)| (find(name).is_none(), name.clone()));
+        let makes_backups = self.is_given("backup-repo") || found.iter().any(|(name, ..)| name == "backup-repo");
         for (name, variable, value) in found {
             let (seen, given) = ((variable.clone(), value.clone()), |name| self.given.contains_key(name));
             match Named::of(&name) {
                 _ if SPECIAL.contains(&variable.as_str()) => continue,
+                // etcd ignores these variables, so they may be those of a backup script.
+                Some(Named::Flag(flag))
+                    if !makes_backups && name.starts_with("backup-") && flag.check(value).is_err() =>
+                {
+                    self.note(
+                        Severity::Warning,
+                        format!("{variable} is ignored: it is invalid, and backup-repo is not set"),
+                    );
+                    continue;
+                }
                 Some(Named::Flag(flag)) if flag.name != "version" => {
                     if given(flag.name) {
                         return Err(FlagError::Shadowed(variable.clone()));
@@ -243,6 +256,7 @@ impl Values {
                 }
             }
             Named::Old(Replacement::Gate(gate)) => self.old_gates.push(format!("{gate}={value}")),
+            Named::Old(Replacement::Gone(..)) if name == "discovery" => self.has_v2_discovery = !value.is_empty(),
             Named::Old(Replacement::Gone(..)) => self.drops_v2 |= drops_v2(name, &value),
         }
         if let Named::Old(now) = named {
@@ -483,9 +497,7 @@ mod tests {
             ),
             (
                 &["--v2-deprecation=later"],
-                FlagError::Usage(
-                    "invalid value \"later\" for flag -v2-deprecation: invalid value \"later\"".into(),
-                ),
+                FlagError::Usage("invalid value \"later\" for flag -v2-deprecation: invalid value \"later\"".into()),
             ),
             (
                 &["--pre-vote=maybe"],
@@ -569,5 +581,24 @@ mod tests {
         assert_eq!(parse(&[]).expect("fine").config_file(&environment).as_deref(), Some("b"));
         assert_eq!(parse(&["--config-file=a"]).expect("fine").config_file(&environment).as_deref(), Some("a"));
         assert_eq!(parse(&[]).expect("fine").config_file(&[]), None);
+    }
+
+    #[test]
+    fn an_invalid_backup_variable_is_refused_only_beside_a_repository() {
+        let interval = ("ETCD_BACKUP_INTERVAL", "daily");
+        let values = with_environment(&[], &[interval]).expect("it has no effect");
+        assert!(!values.is_given("backup-interval") && values.remarks()[0].contains(interval.0));
+        assert!(with_environment(&["--backup-repo=/backups"], &[interval]).is_err());
+        assert!(with_environment(&[], &[interval, ("ETCD_BACKUP_REPO", "/backups")]).is_err());
+    }
+
+    #[test]
+    fn flags_of_the_v2_proxy_are_accepted_unless_they_ask_for_a_proxy() {
+        let unused = ["--proxy", "off", "--proxy-failure-wait", "5000", "--experimental-enable-v2v3=", "--discovery="];
+        let values = parse(&unused).expect("as in etcd 3.5");
+        assert_eq!((values.remarks().len(), values.has_v2_discovery), (4, false));
+        for mode in ["--proxy=on", "--proxy=readonly"] {
+            assert!(matches!(parse(&[mode]), Err(FlagError::Usage(text)) if text.contains("grpc-proxy")), "{mode}");
+        }
     }
 }

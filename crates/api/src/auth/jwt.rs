@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 /// Signs and verifies tokens; all members of a cluster have the same keys.
 #[derive(Debug)]
 pub struct SignedTokens {
-    keys: TokenKeys,
+    /// `None`: see [`SignedTokens::disabled`].
+    keys: Option<TokenKeys>,
     ttl: Duration,
 }
 
@@ -29,15 +30,21 @@ impl SignedTokens {
     /// # Errors
     /// An unknown method; keys that are missing, of the wrong type, or do not belong together.
     pub fn new(method: &str, public: &[u8], private: &[u8], ttl: Duration) -> Result<Self, KeyError> {
-        Ok(Self { keys: TokenKeys::new(method, public, private)?, ttl })
+        Ok(Self { keys: Some(TokenKeys::new(method, public, private)?), ttl })
     }
 
-    /// Signs a token for a user who has logged in. `now`: time since 1970. `None`: there is only a public key.
+    /// Issues and accepts no token, so that only certificates identify users.
+    pub fn disabled() -> Self {
+        Self { keys: None, ttl: Duration::ZERO }
+    }
+
+    /// Signs a token for a user who has logged in. `now`: time since 1970. `None`: there is no private key.
     pub fn assign(&self, who: &Identity, now: Duration) -> Option<String> {
-        let header = json!({ "alg": self.keys.method(), "typ": "JWT" });
+        let keys = self.keys.as_ref()?;
+        let header = json!({ "alg": keys.method(), "typ": "JWT" });
         let claims = json!({ "exp": (now + self.ttl).as_secs(), "revision": who.revision, "username": who.user });
         let signed = format!("{}.{}", encoded(&header), encoded(&claims));
-        let signature = self.keys.sign(signed.as_bytes())?;
+        let signature = keys.sign(signed.as_bytes())?;
         Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
@@ -46,15 +53,16 @@ impl SignedTokens {
     /// # Errors
     /// What is wrong with the token; contains no part of it.
     pub fn identity(&self, token: &str, now: Duration) -> Result<Identity, TokenError> {
+        let keys = self.keys.as_ref().ok_or(TokenError::WrongMethod)?;
         let mut parts = token.rsplitn(2, '.');
         let (Some(signature), Some(signed)) = (parts.next(), parts.next()) else { return Err(TokenError::Malformed) };
         let Some((header, claims)) = signed.split_once('.') else { return Err(TokenError::Malformed) };
         // The method must match the configuration; the token's own choice is not trusted.
-        if decoded(header)?["alg"].as_str() != Some(self.keys.method()) {
+        if decoded(header)?["alg"].as_str() != Some(keys.method()) {
             return Err(TokenError::WrongMethod);
         }
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| TokenError::Malformed)?;
-        if !self.keys.verify(signed.as_bytes(), &signature) {
+        if !keys.verify(signed.as_bytes(), &signature) {
             return Err(TokenError::WrongKey);
         }
         let claims = decoded(claims)?;

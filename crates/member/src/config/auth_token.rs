@@ -1,4 +1,4 @@
-//! `--auth-token`: `simple`, or `jwt` with a method and its keys.
+//! `--auth-token`: `simple`, `jwt` with a method and its keys, or empty for no tokens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +34,10 @@ pub fn parse(text: &str) -> Result<Option<Arc<SignedTokens>>, SettingsError> {
     match kind {
         "simple" => Ok(None),
         "jwt" => signed(options).map(Some),
+        "" => {
+            tracing::warn!("--auth-token is empty: nobody can log in with a password");
+            Ok(Some(Arc::new(SignedTokens::disabled())))
+        }
         other => Err(format!("{INVALID}: unknown token type {other:?}; expected simple or jwt").into()),
     }
 }

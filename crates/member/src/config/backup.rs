@@ -35,11 +35,15 @@ pub struct Flags<'f> {
 }
 
 impl Settings {
-    /// Parses the flags; `None` if there is no repository.
+    /// Parses the flags; `None` if there is no repository. The other flags are then not checked: they may come from the
+    /// variables of a backup script, which etcd ignores.
     ///
     /// # Errors
     /// An invalid URL, interval, schedule or retention rule.
     pub fn parse(mut urls: Vec<String>, flags: &Flags<'_>) -> Result<Option<Self>, SettingsError> {
+        if urls.is_empty() {
+            return Ok(None);
+        }
         let keep = flags.keep.parse().map_err(|error| format!("--backup-keep: {error}"))?;
         for url in &mut urls {
             *url = with_options(url, "encrypt-to", flags.encrypt_to)
@@ -55,7 +59,7 @@ impl Settings {
         };
         let schedule = cron("backup-schedule", flags.schedule)?.unwrap_or(Schedule::Every(flags.interval));
         let drills = cron("backup-drill-schedule", flags.drill_schedule)?;
-        Ok((!urls.is_empty()).then_some(Self { urls, schedule, drills, keep, rpo: flags.rpo }))
+        Ok(Some(Self { urls, schedule, drills, keep, rpo: flags.rpo }))
     }
 
     /// How long members must keep superseded data so that the archive can still read it: also for the next leader, and
@@ -123,6 +127,7 @@ mod tests {
         };
         let parse = |urls: &[&str], flags| Settings::parse(urls.iter().map(|url| (*url).to_owned()).collect(), &flags);
         assert!(parse(&[], good).expect("nothing to do").is_none());
+        assert!(parse(&[], Flags { keep: "7", schedule: "daily", ..good }).expect("they have no effect").is_none());
         let two = parse(&["/backups", "s3://bucket/path"], good).expect("good").expect("two");
         assert_eq!(two.urls.len(), 2);
         let cron = Flags { schedule: "CRON_TZ=UTC 0 4,16 * * *", ..good };

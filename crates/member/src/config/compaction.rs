@@ -41,17 +41,21 @@ pub struct Periodic {
 }
 
 impl Schedule {
-    /// Parses the two flags; `None` for a retention of 0, which disables compaction.
+    /// Parses the two flags; `None` for a retention of 0, which disables compaction. So does an empty mode, as in etcd
+    /// 3.5, and a negative time, with which etcd would compact continuously.
     ///
     /// # Errors
-    /// etcd's message; also for a negative time, with which etcd would compact continuously.
+    /// etcd's message.
     pub fn parse(mode: &str, retention: &str) -> Result<Option<Self>, String> {
         let retention = if retention.is_empty() { "0" } else { retention };
         let whole = parse_int(retention, 10).ok().filter(|number| *number >= 0);
         let periodic = match mode {
             "periodic" => true,
             "revision" => false,
-            "" => return Err("undefined auto-compaction-mode".into()),
+            "" => {
+                tracing::warn!("automatic compaction is off, because --auto-compaction-mode is empty");
+                return Ok(None);
+            }
             other => return Err(format!("unknown auto-compaction-mode {other:?}")),
         };
         let retention = match whole {
@@ -61,7 +65,9 @@ impl Schedule {
             None => parse_duration(retention).map_err(|error| format!("error parsing CompactionRetention: {error}"))?,
         };
         let Ok(nanos) = u64::try_from(retention) else {
-            return Err(format!("error parsing CompactionRetention: {} is below 0", format_duration(retention)));
+            let retention = format_duration(retention);
+            tracing::warn!(retention, "automatic compaction is off, because --auto-compaction-retention is negative");
+            return Ok(None);
         };
         Ok((retention != 0).then(|| {
             if periodic {
@@ -212,6 +218,13 @@ mod tests {
             ("periodic", "1.5", "error parsing CompactionRetention: time: missing unit in duration \"1.5\""),
         ] {
             assert_eq!(Schedule::parse(mode, retention).unwrap_err(), wanted);
+        }
+    }
+
+    #[test]
+    fn an_empty_mode_or_a_negative_time_switches_compaction_off() {
+        for (mode, retention) in [("", ""), ("", "1"), ("periodic", "-1h"), ("revision", "-1s")] {
+            assert_eq!(Schedule::parse(mode, retention), Ok(None), "{mode} {retention}");
         }
     }
 }

@@ -37,7 +37,7 @@ impl Discovery {
     /// etcd's messages for contradicting flags.
     pub fn new(values: &Values) -> Result<Option<Self>, String> {
         if values.text("discovery-fallback") == "proxy" {
-            return Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned());
+            tracing::warn!("--discovery-fallback=proxy has no effect: a member whose discovery fails exits");
         }
         let (domain, endpoints) = (values.text("discovery-srv"), values.text("discovery-endpoints"));
         let ways = [!values.text("initial-cluster").is_empty(), !domain.is_empty(), !endpoints.is_empty()];

@@ -22,9 +22,11 @@ use std::time::Duration;
 
 use dolmen_api::SignedTokens;
 use dolmen_dial::urls::{RESOLVE_TIMEOUT, compare_within};
+use dolmen_env::RealDisk;
 use dolmen_flags::SettingsError;
 use dolmen_flags::values::Values;
 use dolmen_net::{TlsInfo, TlsVersion};
+use dolmen_node::Layout;
 use dolmen_types::url::Url;
 
 use self::compaction::Schedule;
@@ -257,10 +259,6 @@ impl Config {
         let election = values.unsigned("election-timeout");
         check_timing(heartbeat, election)?;
         let discovery = Discovery::new(values)?;
-        let initial_cluster = match &discovery {
-            Some(_) => BTreeMap::new(),
-            None => initial_cluster(values, &name, &advertise_peer)?,
-        };
         let (client_tls, mut peer_tls) = (client_tls(values)?, peer_tls(values)?);
         if let Some(Discovery::Records { domain, .. }) = &discovery
             && peer_tls.trusted_ca_file.is_none()
@@ -272,6 +270,11 @@ impl Config {
         let default_dir = std::env::var_os(data_dir::DEFAULT_VARIABLE).map(PathBuf::from);
         let parent = data_dir::parent(values.text("data-dir"), default_dir.as_deref())?;
         let data_dir = parent.join(data_dir::choose(values.text("data-dir"), default_dir, &name)?);
+        let wal_dir = optional_path(values, "wal-dir").map(|dir| parent.join(dir));
+        let initial_cluster = match &discovery {
+            Some(_) => BTreeMap::new(),
+            None => initial_cluster(values, &name, &advertise_peer, &Layout::new(&data_dir, wal_dir.as_deref()))?,
+        };
         if let Some(set) = &statefulset {
             set.secure(&mut peer_tls, &listen_peer, &data_dir)?;
         }
@@ -299,7 +302,7 @@ impl Config {
         Ok(Self {
             data_dir,
             is_data_dir_given: !values.text("data-dir").is_empty(),
-            wal_dir: optional_path(values, "wal-dir").map(|dir| parent.join(dir)),
+            wal_dir,
             keep_imported: values.is_given("keep-imported").then(|| values.boolean("keep-imported")),
             drops_v2: values.drops_v2,
             listen_peer,
@@ -462,11 +465,28 @@ fn check_timing(heartbeat: u64, election: u64) -> Result<(), String> {
     Ok(())
 }
 
-fn initial_cluster(values: &Values, name: &str, own: &[Url]) -> Result<BTreeMap<String, Vec<String>>, String> {
-    if !values.is_given("initial-cluster") {
-        return Ok(BTreeMap::from([(name.to_owned(), own.iter().map(ToString::to_string).collect())]));
+/// The members of a first start. A member with a log knows them already, so a mistake in the flags does not stop it.
+fn initial_cluster(
+    values: &Values,
+    name: &str,
+    own: &[Url],
+    layout: &Layout,
+) -> Result<BTreeMap<String, Vec<String>>, String> {
+    let alone = || BTreeMap::from([(name.to_owned(), own.iter().map(ToString::to_string).collect())]);
+    let parsed = if values.has_v2_discovery {
+        Err("--discovery is not supported: use --initial-cluster, --discovery-srv or --discovery-endpoints".to_owned())
+    } else if values.is_given("initial-cluster") {
+        parse_initial_cluster(values.text("initial-cluster"))
+    } else {
+        Ok(alone())
+    };
+    match parsed {
+        Err(error) if dolmen_node::is_initialized(&RealDisk, layout).unwrap_or(false) => {
+            tracing::warn!(error, "ignoring the initial cluster, because this member has data");
+            Ok(alone())
+        }
+        parsed => parsed,
     }
-    parse_initial_cluster(values.text("initial-cluster"))
 }
 
 /// Parses `NAME=URL,...`, where a name may be repeated, or empty for a member that has not started yet.
