@@ -309,14 +309,35 @@ fn secrets(config: &Config) -> Result<TlsConfigs, String> {
     let server = |info: &TlsInfo, port, urls: &[Url]| {
         secured(urls).then(|| info.server(port)).transpose().map_err(|error| error_chain(&error))
     };
-    let dials_tls = secured(&config.advertise_peer)
-        || (config.discovery.is_some() && !peer.is_empty())
-        || config.initial_cluster.values().flatten().any(|url| url.starts_with("https"));
     Ok(TlsConfigs {
         client_server: server(&client, Port::Client, &clients)?,
         peer_server: server(&peer, Port::Peer, &config.listen_peer)?,
-        peer_client: dials_tls.then(|| peer.client()).transpose().map_err(|error| error_chain(&error))?,
+        peer_client: peer_client(config, peer)?,
     })
+}
+
+/// The settings for dialling `https` members. The stored member list may have such URLs although no flag has one, as while
+/// a cluster turns TLS on. But only if the flags name another member with one does a failure prevent the start.
+fn peer_client(config: &Config, mut peer: TlsInfo) -> Result<Option<ClientTls>, String> {
+    let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
+    let is_needed = others.flat_map(|(_, urls)| urls).any(|url| url.starts_with("https"))
+        || config.discovery.is_some() && !peer.is_empty();
+    let has_files = !peer.is_empty() || peer.trusted_ca_file.is_some();
+    let advertises_tls = config.advertise_peer.iter().any(|url| url.scheme.is_tls());
+    if !(is_needed || has_files || advertises_tls || config.peer_auto_tls) {
+        return Ok(None);
+    }
+    // A member without an `https` port has generated no certificate, but must accept those that the others have generated.
+    peer.self_signed |= config.peer_auto_tls && !has_files;
+    match peer.client().map_err(|error| error_chain(&error)) {
+        Err(error) if !is_needed => {
+            let remedy =
+                "before another member uses https, set --peer-trusted-ca-file and check the other peer TLS flags";
+            tracing::warn!(error, remedy, "this member cannot connect to https peer URLs");
+            Ok(None)
+        }
+        client => client.map(Some),
+    }
 }
 
 #[cfg(test)]
