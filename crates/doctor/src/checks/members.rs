@@ -17,6 +17,9 @@ const MIN_UNCLEAN_STARTS: u64 = 3;
 
 const NAME_MEMBERS: &str = "Name every member in --endpoints, or run doctor on a member's machine.";
 
+const START_JOINER: &str =
+    "If it runs, its log says what it waits for. Otherwise start it with --initial-cluster-state=existing.";
+
 pub const CHOOSE_SIDE: &str = "Delete nothing yet: each side may hold acknowledged writes that the other \
      lacks. Stop the clients, and save a snapshot of each side. Decide which side to keep, and copy the \
      missing writes to it. Only then stop the members of the other side, and add them again with empty \
@@ -175,6 +178,12 @@ fn is_at_risk(cluster: &Cluster) -> bool {
     voters - lost == voters / 2 + 1 && with_presence(cluster, Presence::Down).any(|member| !member.is_learner)
 }
 
+/// Whether the voters that do not run could have been a quorum. A member of Dolmen then does not make its first start.
+fn keeps_joiners_waiting(cluster: &Cluster) -> bool {
+    let (voters, lost) = voters(cluster);
+    lost > voters / 2 && cluster.dolmen_members().next().is_some()
+}
+
 pub fn unstarted(cluster: &Cluster) -> Option<Verdict> {
     check_cluster("whether every member has started", || {
         cluster.list()?;
@@ -184,13 +193,18 @@ pub fn unstarted(cluster: &Cluster) -> Option<Verdict> {
                     .fix("See members.cluster_id.");
             }
             let summary = format!("Member {:x} was added but has never started.", member.id);
-            let verdict = if has_lost_quorum(cluster) && !member.is_learner {
-                Verdict::fail(summary)
-                    .fix("Start it with --initial-cluster-state=existing: removing it needs a quorum.")
-            } else {
+            let verdict = if member.is_learner || !has_lost_quorum(cluster) {
                 Verdict::warn(summary)
-                    .fix("Start it with --initial-cluster-state=existing, or remove it.")
+                    .fix(format!("{START_JOINER} If it is not needed, remove it."))
                     .command(cluster.ctl(&format!("member remove {:x}", member.id)))
+            } else if keeps_joiners_waiting(cluster) {
+                Verdict::fail(summary).fix(
+                    "Start the voting members that are down. Until then, Dolmen waits before a first start, because only \
+                     they may know that this member has run before. If they are lost, see members.quorum, and then add \
+                     this member again.",
+                )
+            } else {
+                Verdict::fail(summary).fix(format!("{START_JOINER} Removing it needs a quorum."))
             };
             let learner =
                 member.is_learner.then_some("it is a learner: at --max-learners, no other learner can be added");

@@ -6,6 +6,7 @@ use dolmen_node::first_start::{Answer, Newcomer, Refusal};
 use dolmen_transport::ext::{FIRST_REVISION, JOINING, RESTORING};
 use dolmen_types::{MemberId, hex_id};
 
+use super::poll::NoAnswer;
 use crate::config::Config;
 
 /// Describes for the log why a member's response does not allow the start.
@@ -42,6 +43,23 @@ pub fn describe(config: &Config, own: Option<&Newcomer>, answer: &Answer) -> Str
     }
 }
 
+/// What ends the wait of a first start. `joins`: the member has `--initial-cluster-state=existing`.
+pub fn remedy_for_waiting(joins: bool, found: &[Result<Answer, NoAnswer>]) -> &'static str {
+    let lacks_quorum = |found: &Result<Answer, NoAnswer>| matches!(found, Ok(Answer::Running(it)) if !it.confirmed);
+    if joins && found.iter().all(|found| matches!(found, Ok(Answer::Newcomer { .. }))) {
+        "no member of this cluster is running yet: if it is new, start all of its members with --initial-cluster-state=new"
+    } else if found.iter().any(lacks_quorum) {
+        "start the members that are missing, or repair the network: only they may know that this member has run before. \
+         If they are permanently lost, stop the others, run `dolmen rescue DATA_DIR --apply` on one that has data, start \
+         that one, and add this member again"
+    } else if joins {
+        "start the members that are missing; check --initial-cluster, --data-dir and the network; if the quorum is lost \
+         permanently, run dolmen rescue, then add this member again"
+    } else {
+        "start the members that are missing; check --initial-cluster, --data-dir and the network"
+    }
+}
+
 /// The error message for a start that is refused, with the remedy.
 pub fn refused(config: &Config, own: Option<&Newcomer>, refusal: &Refusal) -> String {
     let dir = config.data_dir.display();
@@ -72,8 +90,9 @@ pub fn refused(config: &Config, own: Option<&Newcomer>, refusal: &Refusal) -> St
             hex_id(*cluster_id)
         ),
         Refusal::Unknown { cluster_id, members } => format!(
-            "the members of --initial-cluster run as cluster {}, which consists of {} and does not know this member: if it \
-             was added, start it with --initial-cluster-state=existing; otherwise correct --initial-cluster",
+            "the members of --initial-cluster run as cluster {}, which consists of {} and does not know this member: to \
+             join it, add this member there unless that was done, and start it with --initial-cluster-state=existing; if that \
+             cluster is a leftover, stop its members and move their data directories away; otherwise correct --initial-cluster",
             hex_id(*cluster_id),
             members.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
         ),

@@ -13,7 +13,7 @@ use dolmen_transport::{PeerClient, PeerUrl, RequestError, StartupPort};
 use dolmen_types::conditions::{Condition, Kind, Reason};
 use dolmen_types::{error_chain, hex_id};
 
-use super::messages::{describe, refused};
+use super::messages::{describe, refused, remedy_for_waiting};
 use crate::config::Config;
 use crate::process::failure::Failure;
 
@@ -26,8 +26,10 @@ pub static WAITING: LazyLock<Arc<Conditions>> = LazyLock::new(Arc::default);
 
 /// Time limit for a single request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time limit for a quorum to confirm the member that is asked.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// A first start doubles that limit up to this one while requests exceed it, as over a slow link.
+const MAX_ASK_TIMEOUT: Duration = Duration::from_secs(8);
+/// The further time for a quorum to confirm the member that is asked.
+const CONFIRM_TIME: Duration = Duration::from_secs(1);
 /// Pause between two rounds. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 pub const MAX_PAUSE: Duration = Duration::from_millis(200);
@@ -42,6 +44,8 @@ pub enum NoAnswer {
     /// Its process runs, and is still opening its data.
     #[error("is starting")]
     Starting,
+    #[error("{0}")]
+    TimedOut(String),
     #[error("{0}")]
     Failed(String),
 }
@@ -81,18 +85,19 @@ pub async fn ask<T>(
     decide: impl Fn(&[Answer]) -> Verdict<T>,
 ) -> Result<T, Failure> {
     let own = founding.map(|founding| founding.own);
-    let ask_all = async |confirm| {
-        let found = ask_all(client, &asked, founding.map(|founding| &founding.report), confirm).await;
+    let ask_all = async |confirm, timeout| {
+        let found = ask_all_within(client, &asked, founding.map(|founding| &founding.report), confirm, timeout).await;
         let heard = founding.map(|founding| founding.startup_port.peer_reports()).unwrap_or_default();
         with_received_reports(&asked, found, &heard)
     };
     let (mut pause, mut silent_until) = (FIRST_PAUSE, Instant::now() + FIRST_LOG_DELAY);
+    let mut timeout = ASK_TIMEOUT;
     loop {
-        let mut found = ask_all(false).await;
+        let mut found = ask_all(false, timeout).await;
         let mut verdict = decide(&given(&found));
         let runs = |found: &Result<Answer, NoAnswer>| matches!(found, Ok(Answer::Running(_)));
         if matches!(verdict, Verdict::Wait) && found.iter().any(runs) {
-            found = ask_all(true).await;
+            found = ask_all(true, timeout).await;
             verdict = decide(&given(&found));
         }
         match verdict {
@@ -112,16 +117,7 @@ pub async fn ask<T>(
                     )
                 })
                 .collect();
-            let has_answered = |found: &Result<Answer, NoAnswer>| matches!(found, Ok(Answer::Newcomer { .. }));
-            let remedy = if config.existing && found.iter().all(has_answered) {
-                "no member of this cluster is running yet: if it is new, start all of its members with \
-                 --initial-cluster-state=new"
-            } else if config.existing {
-                "start the members that are missing; check --initial-cluster, --data-dir and the network; if the \
-                 quorum is lost permanently, run dolmen rescue, then add this member again"
-            } else {
-                "start the members that are missing; check --initial-cluster, --data-dir and the network"
-            };
+            let remedy = remedy_for_waiting(config.existing, &found);
             let condition = Condition::new(Kind::Starting, format!("{}; {remedy}", waiting.join("; ")));
             WAITING.set(&[Kind::Starting], [condition.because(Reason::WaitingForMembers)]);
             tracing::warn!(
@@ -130,6 +126,9 @@ pub async fn ask<T>(
                 "not started yet: waiting for other members to say whether this one has been in the cluster before"
             );
             silent_until = Instant::now() + LOG_INTERVAL;
+        }
+        if found.iter().any(|found| matches!(found, Err(NoAnswer::TimedOut(_)))) {
+            timeout = MAX_ASK_TIMEOUT.min(2 * timeout);
         }
         tokio::time::sleep(pause).await;
         pause = MAX_PAUSE.min(2 * pause);
@@ -188,12 +187,23 @@ pub async fn ask_all(
     own: Option<&Arc<str>>,
     confirm: bool,
 ) -> Vec<Result<Answer, NoAnswer>> {
+    ask_all_within(client, asked, own, confirm, ASK_TIMEOUT).await
+}
+
+/// As [`ask_all`], with a time limit for each request.
+async fn ask_all_within(
+    client: &PeerClient,
+    asked: &[PolledMember],
+    own: Option<&Arc<str>>,
+    confirm: bool,
+    timeout: Duration,
+) -> Vec<Result<Answer, NoAnswer>> {
     let tasks: Vec<_> = asked
         .iter()
         .cloned()
         .map(|asked| {
             let (client, own) = (client.clone(), own.cloned());
-            tokio::spawn(async move { ask_one(&client, &asked, own.as_deref(), confirm).await })
+            tokio::spawn(async move { ask_one(&client, &asked, own.as_deref(), confirm, timeout).await })
         })
         .collect();
     let mut found = Vec::new();
@@ -208,15 +218,18 @@ async fn ask_one(
     asked: &PolledMember,
     own: Option<&str>,
     confirm: bool,
+    timeout: Duration,
 ) -> Result<Answer, NoAnswer> {
     let mut last = NoAnswer::failed("it has no peer URL");
     for text in &asked.urls {
         let answer = match PeerUrl::parse(text) {
-            Ok(url) => ask_at(client, &url, &asked.urls, own, confirm).await,
+            Ok(url) => ask_at(client, &url, &asked.urls, own, confirm, timeout).await,
             Err(error) => Err(NoAnswer::failed(error)),
         };
         match answer {
             Ok(answer) => return Ok(answer),
+            // A longer time limit may help, whatever the other URLs say.
+            Err(NoAnswer::Failed(_)) if matches!(last, NoAnswer::TimedOut(_)) => {}
             Err(error) => last = error,
         }
     }
@@ -229,19 +242,22 @@ async fn ask_at(
     urls: &[String],
     own: Option<&str>,
     confirm: bool,
+    timeout: Duration,
 ) -> Result<Answer, NoAnswer> {
-    let failed = |error: RequestError| {
-        if error.is_not_started() { NoAnswer::Starting } else { NoAnswer::Failed(error_chain(&error)) }
+    let failed = |error: RequestError| match error {
+        error if error.is_not_started() => NoAnswer::Starting,
+        RequestError::TimedOut { .. } => NoAnswer::TimedOut(error_chain(&error)),
+        error => NoAnswer::Failed(error_chain(&error)),
     };
-    if let Some(json) = client.get_member(url, own, ASK_TIMEOUT).await.map_err(failed)? {
+    if let Some(json) = client.get_member(url, own, timeout).await.map_err(failed)? {
         let report: MemberReport = serde_json::from_slice(&json).map_err(NoAnswer::failed)?;
         if report.asking {
             return newcomer_of(&report);
         }
     }
     // Confirmed before the request for the members, so that the list is not older than the confirmation.
-    let confirmed = confirm && client.get_downgrade_enabled(url, CONFIRM_TIMEOUT).await.is_ok();
-    let remote = client.get_members(url, ASK_TIMEOUT).await.map_err(failed)?;
+    let confirmed = confirm && client.get_downgrade_enabled(url, timeout + CONFIRM_TIME).await.is_ok();
+    let remote = client.get_members(url, timeout).await.map_err(failed)?;
     let members: Vec<Member> = serde_json::from_slice(&remote.json)
         .map_err(|error| NoAnswer::Failed(format!("cannot fetch cluster info from peer urls: {error}")))?;
     Ok(Answer::Running(roster_of(urls, remote.cluster_id, members, confirmed)))
