@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dolmen_machine::Member;
-use dolmen_node::first_start::Answer;
+use dolmen_node::first_start::{Answer, Roster};
 use dolmen_transport::PeerClient;
 use dolmen_types::MemberId;
 
@@ -12,6 +12,10 @@ use crate::process::failure::Failure;
 
 /// How long to wait for members that are being restarted together with one that is to continue alone.
 const RESTART_GRACE: Duration = Duration::from_secs(3);
+
+/// The way to run a copy beside its original.
+const BRANCH: &str =
+    "To run a copy beside them, make a separate cluster from it: `dolmen branch --data-dir DATA_DIR --to NEW_DIR`";
 
 /// Refuses to continue alone while the cluster has a quorum, or would have one with this member: that would create a second
 /// cluster with the same id, and lose the writes that this member has missed. `--force-new-cluster` would do so too if it is
@@ -31,14 +35,14 @@ pub async fn check(
         let is_last = Instant::now() >= until;
         let found = ask_all(client, &asked, None, true).await;
         let runs = |found: &Result<Answer, NoAnswer>| match found {
-            Ok(Answer::Running(roster)) => roster.confirmed || roster.cluster_id == own.cluster_id,
+            Ok(Answer::Running(roster)) => roster.cluster_id == own.cluster_id,
             Ok(Answer::Newcomer { .. }) => false,
             // A member that is still starting may turn out to have no data, so it only counts in the last round.
             Err(error) => is_last && *error == NoAnswer::Starting,
         };
         let running: Vec<&Member> =
             others.iter().zip(&found).filter(|(_, found)| runs(found)).map(|(member, _)| *member).collect();
-        let serves = found.iter().any(|found| matches!(found, Ok(Answer::Running(roster)) if roster.confirmed));
+        let serves = found.iter().any(|found| runs(found) && matches!(found, Ok(Answer::Running(it)) if it.confirmed));
         if serves || completes_quorum(own.member_id, known, &running) {
             break running;
         }
@@ -47,20 +51,45 @@ pub async fn check(
         }
         tokio::time::sleep(MAX_PAUSE).await;
     };
-    let (what, next) = if marked {
-        (
-            "this member was told to go on alone, which is",
-            "remove this member there, and start it again with an empty data directory",
-        )
-    } else {
-        ("--force-new-cluster is", "start this member without the flag")
+    let what = if marked { "this member was told to go on alone, which is" } else { "--force-new-cluster is" };
+    let remedy = match running_original(client, own, known).await {
+        Some(original) => format!(
+            "This data directory is a copy: its member runs as {}, and must not run twice. {BRANCH}. To put the copy in \
+             their place, stop all members first",
+            shown(original)
+        ),
+        None if marked => {
+            "If this member has the data to keep, stop them first. Only if they have the data to keep, remove \
+                           this member there, and start it again with an empty data directory"
+                .to_owned()
+        }
+        None => format!(
+            "If this member has the data to keep, stop them first. If they have it, start this member without the flag, \
+             unless its data directory is a copy: then remove the member there, and add it again with an empty data \
+             directory. {BRANCH}"
+        ),
     };
-    let running: Vec<String> = running.iter().map(|it| format!("{} at {}", it.name, it.peer_urls.join(","))).collect();
+    let running: Vec<String> = running.into_iter().map(shown).collect();
     Err(Failure::of_bootstrap(format!(
-        "{what} for a cluster that has lost its quorum, but enough members are running ({}). If this member has the data to keep, \
-         stop them first. Only if they have the data to keep, {next}",
+        "{what} for a cluster that has lost its quorum, but enough members are running ({}). {remedy}",
         running.join("; ")
     )))
+}
+
+fn shown(member: &Member) -> String {
+    format!("{} at {}", member.name, member.peer_urls.join(","))
+}
+
+/// This member, if another process already runs as it. This process only answers that it is starting.
+async fn running_original<'a>(
+    client: &PeerClient,
+    own: dolmen_node::Identity,
+    known: &'a [Member],
+) -> Option<&'a Member> {
+    let member = known.iter().find(|member| member.id == own.member_id)?;
+    let found = ask_all(client, &[PolledMember::new(&member.name, &member.peer_urls)], None, false).await;
+    let is_original = |roster: &Roster| roster.cluster_id == own.cluster_id && roster.from == Some(own.member_id);
+    matches!(&found[..], [Ok(Answer::Running(roster))] if is_original(roster)).then_some(member)
 }
 
 /// Whether `own` and the other members that are `running` are a majority of the voters.
