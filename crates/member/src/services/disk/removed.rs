@@ -19,7 +19,8 @@ pub(super) async fn run(services: &Services, suspension: &Suspension, transport:
     services.node.halt_without_files();
     // That ends a snapshot transfer, which would keep the store locked.
     services.node.set_disk_space(services.node.disk_space(), 0);
-    tracing::error!(member_dir = %layout.member.display(), wal_dir = %layout.wal.display(), "{cause}");
+    let hint = "if it was only moved, move it back or link its old path to it: the member then serves again by itself";
+    tracing::error!(member_dir = %layout.member.display(), wal_dir = %layout.wal.display(), hint, "{cause}");
     // The others treat a closed peer port as the exit of this member, and elect a leader at once.
     let _stopped = tokio::task::spawn_blocking(move || transport.stop()).await;
     loop {
