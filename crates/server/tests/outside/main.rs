@@ -21,6 +21,7 @@ mod disconnects;
 mod divergence;
 mod floods;
 mod folders;
+mod guards;
 mod handshakes;
 mod idle;
 mod initial_users;

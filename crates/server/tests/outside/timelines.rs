@@ -20,7 +20,7 @@ impl Cluster {
         self.scratch.path().join(name)
     }
 
-    fn data(&self, n: usize) -> PathBuf {
+    pub fn data(&self, n: usize) -> PathBuf {
         self.path(&format!("data{n}"))
     }
 
@@ -52,7 +52,7 @@ impl Cluster {
         wait_for("a write", || self.ctl(n, &["put", key, value]).ok());
     }
 
-    fn get(&self, n: usize, key: &str) -> Result<String, String> {
+    pub fn get(&self, n: usize, key: &str) -> Result<String, String> {
         self.ctl(n, &["get", key, "--print-value-only"])
     }
 
@@ -91,7 +91,7 @@ fn timeline(server: &Server) -> (String, String) {
     })
 }
 
-fn stop<const N: usize>(servers: [Server; N]) {
+pub fn stop<const N: usize>(servers: [Server; N]) {
     for mut server in servers {
         server.stop();
     }
