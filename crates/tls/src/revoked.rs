@@ -3,26 +3,48 @@
 use std::collections::{HashMap, HashSet};
 
 use rustls_pki_types::CertificateDer;
-use x509_cert::certificate::Profile;
-use x509_cert::crl::CertificateList;
-use x509_cert::der::{Decode, Encode};
-use x509_cert::serial_number::SerialNumber;
 
-use crate::asn1::unsigned;
+use crate::asn1::{BIT_STRING, INTEGER, SEQUENCE, Value, sequence, unsigned};
 use crate::pem::Pem;
-use crate::x509::{Certificate, unix_seconds};
+use crate::x509::{Certificate, date};
 
 /// A byte that occurs in every DER revocation list, but never in text.
 const OID_TAG: u8 = 0x06;
 
-/// Allows serial numbers of more than 20 bytes, as Go does.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct AnySerial;
+/// The tag of a list's extensions.
+const EXTENSIONS: u8 = 0xa0;
 
-impl Profile for AnySerial {
-    fn check_serial_number(_: &SerialNumber<Self>) -> x509_cert::der::Result<()> {
-        Ok(())
+/// One list, of version 1 or 2. The type of `x509-cert` cannot read version 1, which has no field for the version.
+struct List<'a> {
+    /// The encoded name.
+    issuer: &'a [u8],
+    next_update: Option<i64>,
+    serials: HashSet<Vec<u8>>,
+}
+
+impl<'a> List<'a> {
+    fn parse(der: &'a [u8]) -> Option<Self> {
+        let [signed, Value { tag: SEQUENCE, .. }, Value { tag: BIT_STRING, .. }] = sequence(der)?[..] else {
+            return None;
+        };
+        let mut fields = signed.sequence()?.into_iter().peekable();
+        let _version = fields.next_if(|field| field.tag == INTEGER);
+        let _algorithm = fields.next_if(|field| field.tag == SEQUENCE)?;
+        let issuer = fields.next_if(|field| field.tag == SEQUENCE)?.der;
+        let _this_update = date(fields.next()?)?;
+        let next_update = fields.next_if(|field| date(*field).is_some()).and_then(date);
+        let entries = fields.next_if(|field| field.tag == SEQUENCE).map_or(Some(Vec::new()), Value::children)?;
+        let serials = entries.into_iter().map(revoked_serial).collect::<Option<_>>()?;
+        let _extensions = fields.next_if(|field| field.tag == EXTENSIONS);
+        fields.next().is_none().then_some(Self { issuer, next_update, serials })
     }
+}
+
+/// The serial number of a list's entry.
+fn revoked_serial(entry: Value<'_>) -> Option<Vec<u8>> {
+    let [serial, revoked_at, ..] = entry.sequence()?[..] else { return None };
+    date(revoked_at)?;
+    Some(unsigned(serial.of(INTEGER)?).to_vec())
 }
 
 /// The certificate revocation lists of a file.
@@ -49,15 +71,12 @@ impl Revoked {
         }
         let mut all = Self { serials: HashMap::new(), first: HashSet::new(), next_update: None };
         for der in lists {
-            let list = CertificateList::<AnySerial>::from_der(der).ok()?.tbs_cert_list;
-            let revoked = list.revoked_certificates.iter().flatten();
-            let serials: HashSet<Vec<u8>> =
-                revoked.map(|revoked| unsigned(revoked.serial_number.as_bytes()).to_vec()).collect();
+            let List { issuer, next_update, serials } = List::parse(der)?;
             if all.serials.is_empty() {
                 all.first.clone_from(&serials);
             }
-            all.serials.entry(list.issuer.to_der().ok()?).or_default().extend(serials);
-            all.next_update = all.next_update.into_iter().chain(list.next_update.map(unix_seconds)).min();
+            all.serials.entry(issuer.to_vec()).or_default().extend(serials);
+            all.next_update = all.next_update.into_iter().chain(next_update).min();
         }
         Some(all)
     }
@@ -126,6 +145,29 @@ mod tests {
             };
             assert_eq!((1..=4).filter(is_revoked).collect::<Vec<_>>(), expected, "{issuer}");
         }
+    }
+
+    /// Written by `openssl ca -gencrl` without `crlnumber`: an empty list, and one that revokes the number 0x1001.
+    const VERSION_1: [&str; 2] =
+        [include_str!("../tests/fixtures/version1-empty.crl"), include_str!("../tests/fixtures/version1.crl")];
+
+    #[test]
+    fn a_list_of_version_1_is_read_in_pem_and_der() {
+        for (pem, serials) in VERSION_1.into_iter().zip([vec![], vec![vec![0x10, 0x01]]]) {
+            let der = Pem::parse(pem.as_bytes()).sections.remove(0).der;
+            let revoked = Revoked::parse(&der).unwrap();
+            assert_eq!(Vec::from_iter(revoked.first.clone()), serials);
+            assert!(revoked.next_update.is_some());
+            assert_eq!(Revoked::parse(pem.as_bytes()), Some(revoked));
+            assert!((0..der.len()).all(|len| Revoked::parse(&der[..len]).is_none()));
+        }
+    }
+
+    #[test]
+    fn a_certificate_or_a_request_is_no_list() {
+        let (params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        assert_eq!(Revoked::parse(params.self_signed(&key).unwrap().der()), None);
+        assert_eq!(Revoked::parse(params.serialize_request(&key).unwrap().der()), None);
     }
 
     #[test]

@@ -255,7 +255,7 @@ fn common_name(subject: Value<'_>) -> Option<Option<String>> {
     }))
 }
 
-fn date(time: Value<'_>) -> Option<i64> {
+pub(crate) fn date(time: Value<'_>) -> Option<i64> {
     const UTC_TIME: u8 = 0x17;
     const GENERALIZED_TIME: u8 = 0x18;
     // Go programs that set no start write the year 1.
@@ -267,7 +267,7 @@ fn date(time: Value<'_>) -> Option<i64> {
     if is_before_1970 { Some(0) } else { Time::from_der(time.der).ok().map(unix_seconds) }
 }
 
-pub(crate) fn unix_seconds(time: Time) -> i64 {
+fn unix_seconds(time: Time) -> i64 {
     i64::try_from(time.to_unix_duration().as_secs()).unwrap_or(i64::MAX)
 }
 

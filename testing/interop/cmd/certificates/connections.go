@@ -47,6 +47,11 @@ type member struct {
 
 // serve starts a member that requires certificates on both ports, in a cluster with peers at these addresses.
 func (s *subject) serve(peers ...string) member {
+	return s.serveWith(nil, peers...)
+}
+
+// serveWith is serve with further flags.
+func (s *subject) serveWith(flags []string, peers ...string) member {
 	client, peer := must(net.Listen("tcp", "127.0.0.1:0")), must(net.Listen("tcp", "127.0.0.1:0"))
 	m := member{client: client.Addr().String(), peer: peer.Addr().String()}
 	must(0, errors.Join(client.Close(), peer.Close()))
@@ -54,12 +59,12 @@ func (s *subject) serve(peers ...string) member {
 	for i, address := range peers {
 		cluster += fmt.Sprintf(",p%d=https://%s", i, address)
 	}
-	m.process = s.start(s.etcd, "--name=m", "--data-dir="+must(os.MkdirTemp(s.dir, "data")), "--initial-cluster="+cluster,
+	m.process = s.start(s.etcd, append(flags, "--name=m", "--data-dir="+must(os.MkdirTemp(s.dir, "data")), "--initial-cluster="+cluster,
 		"--listen-client-urls=https://"+m.client, "--advertise-client-urls=https://"+m.client,
 		"--listen-peer-urls=https://"+m.peer, "--initial-advertise-peer-urls=https://"+m.peer,
 		"--client-cert-auth", "--trusted-ca-file=ca.pem", "--cert-file=cert.pem", "--key-file=key.pem",
 		"--peer-client-cert-auth", "--peer-trusted-ca-file=ca.pem", "--peer-cert-file=cert.pem", "--peer-key-file=key.pem",
-		"--heartbeat-interval=20", "--election-timeout=100", "--unsafe-no-fsync")
+		"--heartbeat-interval=20", "--election-timeout=100", "--unsafe-no-fsync")...)
 	return m
 }
 

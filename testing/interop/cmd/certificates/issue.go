@@ -60,10 +60,15 @@ func issue(issuer *cert, changes ...change) *cert {
 }
 
 func asVersion1(der []byte, signer crypto.Signer) []byte {
+	return signAgain(der, signer, 1, 7)
+}
+
+// signAgain keeps only some of the signed fields of a certificate or a revocation list.
+func signAgain(der []byte, signer crypto.Signer, from, to int) []byte {
 	var parts, fields []asn1.RawValue
 	must(asn1.Unmarshal(der, &parts))
 	must(asn1.Unmarshal(parts[0].FullBytes, &fields))
-	signed := must(asn1.Marshal(fields[1:7]))
+	signed := must(asn1.Marshal(fields[from:to]))
 	hash := sha256.Sum256(signed)
 	signature := must(signer.Sign(rand.Reader, hash[:], crypto.SHA256))
 	bits := asn1.BitString{Bytes: signature, BitLength: 8 * len(signature)}

@@ -58,6 +58,7 @@ func run(server, etcd, etcdctl string) bool {
 		s.ports(chains)
 		s.dialling(chains)
 		s.tool(chains)
+		s.revocation(chains[0])
 		for _, pair := range pairs {
 			s.own(pair, chains[0])
 		}
