@@ -54,7 +54,7 @@ impl Tls {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let host = if host.is_empty() { "localhost" } else { without_zone(host) };
-        let name = self.server_name.as_deref().unwrap_or(host).to_owned();
+        let name = self.only_name().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(|error| Error::client(error.to_string()))?;
         let stream = connect(address).await?;
         let handshake_result = TlsConnector::from(Arc::new(config)).connect(name, stream).await;

@@ -108,7 +108,7 @@ impl SharedTls {
     }
 
     fn security(&self) -> Result<Security, Error> {
-        let server_name = self.tls.as_ref().and_then(|tls| tls.server_name.clone()).filter(|name| !name.is_empty());
+        let server_name = self.tls.as_ref().and_then(|tls| tls.only_name()).map(str::to_owned);
         Ok(Security { config: self.config()?, server_name })
     }
 }

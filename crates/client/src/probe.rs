@@ -133,7 +133,7 @@ impl Progress {
             config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
             let identity = Arc::clone(&config.client_auth_cert_resolver);
             config.client_auth_cert_resolver = Arc::new(Observed { identity, asked: Arc::clone(&self.asked) });
-            let server_name = tls.server_name.filter(|name| !name.is_empty());
+            let server_name = tls.only_name().map(str::to_owned);
             let secured =
                 dial::tls_handshake(endpoint, stream, Security { config: config.into(), server_name }).await?;
             let chain = secured.get_ref().1.peer_certificates().unwrap_or_default();

@@ -27,7 +27,8 @@ fn config_with(tls: &Tls, identity: Option<Identity>) -> Result<ClientConfig, Er
     let verifier: Arc<dyn ServerCertVerifier> = if tls.skip_verify {
         Arc::new(AnyServer::new(&provider))
     } else {
-        Arc::new(ServerVerifier::new(Trust::lenient(trusted(tls.ca_file.as_deref())?), &provider, Allowed::All))
+        let trust = Trust::lenient(trusted(tls.ca_file.as_deref())?);
+        Arc::new(ServerVerifier::new(trust, &provider, Allowed::All).with_other_name(tls.other_name()))
     };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

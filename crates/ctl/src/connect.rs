@@ -92,6 +92,7 @@ pub struct Secure {
     pub cert: String,
     pub key: String,
     pub cacert: String,
+    /// See [`Tls::server_name`].
     pub server_name: String,
     pub insecure_transport: bool,
     pub insecure_skip_verify: bool,
@@ -166,8 +167,10 @@ impl Destination {
     pub fn options(&self, format: &str) -> Result<Options, Failure> {
         let call = &self.call;
         let mut secure = self.secure.clone();
-        if !call.boolean("insecure-discovery") {
-            secure.server_name = call.text("discovery-srv").to_owned();
+        let domain = call.text("discovery-srv");
+        if !call.boolean("insecure-discovery") && !domain.is_empty() {
+            // etcdctl verifies the host that a record names. The domain proves at least as much, because the user chose it.
+            secure.server_name = format!("+{domain}");
         }
         if secure.has_empty_ca_file() {
             note(format!("warning: --cacert {} has no certificate, so no server is trusted", secure.cacert));

@@ -219,12 +219,19 @@ pub struct ServerVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     trust: Trust,
     allowed: Allowed,
+    other_name: Option<String>,
 }
 
 impl ServerVerifier {
     /// Accepts servers that `trust` and `allowed` admit; without any trusted certificate, none.
     pub fn new(trust: Trust, provider: &Arc<CryptoProvider>, allowed: Allowed) -> Self {
-        Self { algorithms: provider.signature_verification_algorithms, trust, allowed }
+        Self { algorithms: provider.signature_verification_algorithms, trust, allowed, other_name: None }
+    }
+
+    /// Also accepts a certificate that has this name in place of the server's.
+    #[must_use]
+    pub fn with_other_name(self, name: Option<&str>) -> Self {
+        Self { other_name: name.map(str::to_owned), ..self }
     }
 }
 
@@ -239,7 +246,9 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(end_entity)?;
         chain::check_alone(&certificate, now)?;
-        check_name(&certificate, server_name)?;
+        if !self.other_name.as_deref().is_some_and(|name| certificate.is_valid_for(name)) {
+            check_name(&certificate, server_name)?;
+        }
         self.trust.check_chain(&certificate, intermediates, SERVER_AUTH, now)?;
         self.allowed.check(&certificate)?;
         Ok(ServerCertVerified::assertion())

@@ -137,6 +137,26 @@ async fn the_name_must_be_in_the_certificate() {
     assert!(text.ends_with("certificate is valid for a.example, b.example, not c.example"), "{text}");
 }
 
+#[tokio::test]
+async fn a_name_after_a_plus_is_accepted_beside_the_host() {
+    let (authority, stranger) = (Authority::new(), Authority::new());
+    let tls = Tls { server_name: Some("+a.example".to_owned()), ..ca(authority.path("ca.pem")).unwrap() };
+    for (issuer, name, is_accepted) in [
+        (&authority, "127.0.0.1", true),
+        (&authority, "a.example", true),
+        (&authority, "b.example", false),
+        (&stranger, "a.example", false),
+    ] {
+        let fake = Fake::start_with(Some(issuer.server(&[name], false)), answer).await;
+        let outcome = put(format!("https://{}", fake.address), Some(tls.clone())).await;
+        if is_accepted {
+            outcome.unwrap();
+        } else {
+            assert_eq!(refusal(outcome).0, ConnectionReason::ServerCertificate, "{name}");
+        }
+    }
+}
+
 /// A server with this certificate and key.
 fn serving(certificate: CertificateDer<'static>, key: PrivateKeyDer<'static>) -> Option<Arc<rustls::ServerConfig>> {
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(dolmen_tls::provider()));
