@@ -197,16 +197,35 @@ impl Lines {
 }
 
 async fn error_line(local: &Local, status: Status) -> String {
-    let line = |status: &Status| format!("{{\"error\":{}}}\n", status_json(status));
+    let line = |status: &Status| format!("{{\"error\":{}}}\n", stream_error(status));
     let text = local.offload_if(status.message.len() > MAX_INLINE_RESPONSE, move || line(&status)).await;
     text.unwrap_or_else(|status| line(&status))
 }
 
-fn status_json(status: &Status) -> String {
+/// The beginning of an error's object: the fields of etcd 3.6 and later.
+fn begin_error(status: &Status) -> String {
     let mut json = format!("{{\"code\":{},\"message\":", status.code.number());
     put_text(&status.message, &mut json);
-    json.push('}');
     json
+}
+
+/// The error of a call. Clients of etcd 3.5 recognize it by the field `error`.
+fn unary_error(status: &Status) -> String {
+    let mut json = begin_error(status) + ",\"error\":";
+    put_text(&status.message, &mut json);
+    json + "}"
+}
+
+/// The error that ends a stream, with the fields in which etcd 3.5 gives its code.
+fn stream_error(status: &Status) -> String {
+    let http = if status.code == Code::Canceled { StatusCode::REQUEST_TIMEOUT } else { http_status(status.code) };
+    format!(
+        "{},\"grpc_code\":{},\"http_code\":{},\"http_status\":\"{}\"}}",
+        begin_error(status),
+        status.code.number(),
+        http.as_u16(),
+        http.canonical_reason().unwrap_or_default()
+    )
 }
 
 /// Adds the metadata of the gRPC response to the HTTP headers.
@@ -217,7 +236,7 @@ fn with_metadata(mut response: Response<Body>) -> Response<Body> {
 }
 
 fn refusal(status: &Status) -> Response<Body> {
-    let mut response = page(JSON, status_json(status));
+    let mut response = page(JSON, unary_error(status));
     *response.status_mut() = http_status(status.code);
     if status.code == Code::Unauthenticated
         && let Ok(message) = HeaderValue::from_str(&status.message)

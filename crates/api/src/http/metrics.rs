@@ -205,6 +205,7 @@ fn store(page: &mut Page, server: &Server) {
     let ranges: u64 = server.stats.iter().flat_map(|stats| &stats.ranges).map(|ranges| ranges.count()).sum();
     let ranges = ranges + server.node.ranges();
     page.single("etcd_mvcc_range_total", Counter, "Ranges seen by this member.", ranges as f64);
+    page.single("etcd_debugging_mvcc_range_total", Counter, "The same as etcd_mvcc_range_total.", ranges as f64);
     page.single("etcd_mvcc_db_open_read_transactions", Gauge, "Open read transactions.", 0.0);
     page.single("etcd_debugging_mvcc_keys_total", Gauge, "Keys.", reader.keys() as f64);
     page.single(

@@ -15,6 +15,11 @@ async fn post(member: &TestMember, path: &str, json: &str) -> (u16, String) {
     (status, text)
 }
 
+/// The body of a refusal: the fields of etcd 3.7, and `error` as in 3.5.
+fn error(code: u8, message: &str) -> String {
+    format!(r#"{{"code":{code},"message":"{message}","error":"{message}"}}"#)
+}
+
 #[tokio::test]
 async fn a_json_request_is_equivalent_to_its_grpc_call() {
     let member = TestMember::start();
@@ -28,16 +33,16 @@ async fn a_json_request_is_equivalent_to_its_grpc_call() {
         r#""kvs":[{"key":"Zm9v","create_revision":"2","mod_revision":"2","version":"1","value":"YmFy"}],"count":"1"}"#;
     assert!(range.ends_with(kvs), "{range}");
     let refused = [
-        ("/v3/kv/range", "", 400, r#"{"code":3,"message":"etcdserver: key is not provided"}"#),
-        ("/v3/kv/range", "x", 400, r#"{"code":3,"message":"invalid character 'x' looking for beginning of value"}"#),
-        ("/v3/lease/revoke", r#"{"ID":"5"}"#, 404, r#"{"code":5,"message":"etcdserver: requested lease not found"}"#),
-        ("/v3/kv/nope", "{}", 404, r#"{"code":5,"message":"Not Found"}"#),
+        ("/v3/kv/range", "", 400, error(3, "etcdserver: key is not provided")),
+        ("/v3/kv/range", "x", 400, error(3, "invalid character 'x' looking for beginning of value")),
+        ("/v3/lease/revoke", r#"{"ID":"5"}"#, 404, error(5, "etcdserver: requested lease not found")),
+        ("/v3/kv/nope", "{}", 404, error(5, "Not Found")),
     ];
     for (path, json, status, text) in refused {
-        assert_eq!(post(&member, path, json).await, (status, text.into()));
+        assert_eq!(post(&member, path, json).await, (status, text));
     }
     let (status, _, text) = http1_with(member.address, "GET", "/v3/kv/range", &[], "").await;
-    assert_eq!((status, text.as_str()), (501, r#"{"code":12,"message":"Method Not Allowed"}"#));
+    assert_eq!((status, text), (501, error(12, "Method Not Allowed")));
 
     // The same over HTTP/2.
     let client = Client::connect(member.address).await;
@@ -61,7 +66,7 @@ async fn a_large_answer_is_whole() {
     assert_eq!((status, range.matches(&value).count()), (200, 2));
     let (status, text) = post(&member, "/v3/kv/put", &format!(r#"{{"key":"{}"}}"#, "BwcH".repeat(1_000_000))).await;
     assert_eq!(status, 429);
-    assert_eq!(text, r#"{"code":8,"message":"grpc: received message larger than max (3000005 vs. 2097152)"}"#);
+    assert_eq!(text, error(8, "grpc: received message larger than max (3000005 vs. 2097152)"));
 }
 
 #[tokio::test]
@@ -72,7 +77,8 @@ async fn a_stream_is_a_line_for_each_message() {
     assert_eq!((status, ends), (200, vec![r#""ID":"5"}}"#, r#""ID":"6"}}"#]));
     let (status, text) = post(&member, "/v3/watch", r#"{"create_request":{"key":5}}"#).await;
     let said = "Failed to decode request: proto: (line 1:26): invalid value for bytes field key: 5";
-    assert_eq!((status, text), (400, format!("{{\"error\":{{\"code\":3,\"message\":\"{said}\"}}}}\n")));
+    let of_etcd_35 = r#""grpc_code":3,"http_code":400,"http_status":"Bad Request""#;
+    assert_eq!((status, text), (400, format!("{{\"error\":{{\"code\":3,\"message\":\"{said}\",{of_etcd_35}}}}}\n")));
 }
 
 #[tokio::test]

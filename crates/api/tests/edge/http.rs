@@ -78,6 +78,7 @@ async fn metrics_count_what_happened() {
         "etcd_server_has_leader 1",
         "etcd_server_is_leader 1",
         "etcd_debugging_mvcc_keys_total 1",
+        "# TYPE etcd_debugging_mvcc_range_total counter",
         "etcd_debugging_mvcc_current_revision 4",
         "etcd_server_version{server_version=\"3.7.3\"} 1",
         concat!("dolmen_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
