@@ -6,6 +6,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
@@ -82,6 +83,45 @@ func TestLeaseMovesWithItsKey(t *testing.T) {
 	_, err = e.client.Revoke(e.ctx, two.ID)
 	e.ok(err)
 	equal(e, "one stays", e.names(e.all()), "freed")
+}
+
+// etcd 3.5 and 3.6 name the lease, and Vitess takes a key without one for no lock.
+func TestKeysOnlyHasTheLease(t *testing.T) {
+	e := setup(t)
+	one, err := e.client.Grant(e.ctx, 600)
+	e.ok(err)
+	two, err := e.client.Grant(e.ctx, 600)
+	e.ok(err)
+	then := clientv3.WithRev(e.put("k", "v", clientv3.WithLease(one.ID)).Header.Revision)
+	e.put("k", "v", clientv3.WithLease(two.ID))
+	keys, prefix := clientv3.WithKeysOnly(), clientv3.WithPrefix()
+	check := func(what string, kvs []*mvccpb.KeyValue, lease clientv3.LeaseID) {
+		t.Helper()
+		if len(kvs) != 1 || kvs[0].Lease != int64(lease) || len(kvs[0].Value) > 0 {
+			t.Errorf("%s: got %v, want one key with the lease %d and no value", what, kvs, lease)
+		}
+	}
+	check("one key", e.get("k", keys).Kvs, two.ID)
+	check("a range", e.all(keys).Kvs, two.ID)
+	check("an earlier revision", e.all(keys, then).Kvs, one.ID)
+
+	list := clientv3.OpGet(e.prefix, prefix, keys)
+	read, err := e.client.Txn(e.ctx).Then(list).Commit()
+	e.ok(err)
+	check("a transaction", read.Responses[0].GetResponseRange().Kvs, two.ID)
+	written, err := e.client.Txn(e.ctx).Then(list, clientv3.OpPut(e.key("k"), "v"), list).Commit()
+	e.ok(err)
+	check("before a write", written.Responses[0].GetResponseRange().Kvs, two.ID)
+	check("after a write", written.Responses[2].GetResponseRange().Kvs, clientv3.NoLease)
+
+	_, err = e.client.Delete(e.ctx, e.key("k"))
+	e.ok(err)
+	check("a deleted key", e.get("k", keys, then).Kvs, one.ID)
+	stream, err := e.client.GetStream(e.ctx, e.prefix, prefix, keys, then)
+	e.ok(err)
+	streamed, err := clientv3.GetStreamToGetResponse(stream)
+	e.ok(err)
+	check("a stream", streamed.Kvs, one.ID)
 }
 
 func TestLeaseExpires(t *testing.T) {

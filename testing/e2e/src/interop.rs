@@ -8,9 +8,11 @@ use crate::run::{self, Result, Scratch};
 use crate::runner::Test;
 use crate::{builds, options};
 
-/// Known differences between 3.6 and 3.7; `differential --list` explains them.
-const KNOWN_DIFFERENCES: &str =
-    "keys-only-lease,range-stream,malformed-code,oversize-text,check-order,auth-status,strangers-members";
+/// Known differences from etcd 3.6; `differential --list` explains them.
+const KNOWN_DIFFERENCES: &str = "range-stream,malformed-code,oversize-text,check-order,auth-status,strangers-members";
+
+/// What the gateway must add to the answers of etcd 3.7; `testing/interop/cmd/gateway/additions.go` explains it.
+const GATEWAY_ADDITIONS: &str = "keys-only-lease,error-text,stream-error-codes";
 
 /// The names of the scenarios of [`kill9`], and their arguments.
 const KILLS: [(&str, &str); 4] = [
@@ -82,6 +84,7 @@ fn gateway(server: &Path, quick: bool) -> Result {
     let damaged = if quick { "2000" } else { "50000" };
     let mut command = Command::new(GoBinary::Gateway.path());
     command.arg("--a").arg(GoBinary::Etcd37.path()).arg("--b").arg(server).args(["--damaged", damaged]);
+    command.args(["--additions", GATEWAY_ADDITIONS]);
     run::run(scratch.home(&mut command))
 }
 

@@ -6,7 +6,8 @@
 //
 // First come requests to every route, good ones and such as break the mapping's rules one by one; then bodies that are
 // damaged at random. Compared are status, content type and bodies, which are read as JSON: how it is spaced says nothing.
-// Masked is what two servers cannot agree on, such as ids, terms and sizes.
+// Masked is what two servers cannot agree on, such as ids, terms and sizes. With --additions, the second server must
+// also give the named fields of etcd's earlier releases; additions.go lists them.
 package main
 
 import (
@@ -50,7 +51,14 @@ func run() error {
 	damaged := flag.Int("damaged", 2000, "damaged requests to send")
 	seed := flag.Int64("seed", 1, "seed of the damage")
 	verbose := flag.Bool("v", false, "print every answer")
+	added := flag.String("additions", "", "comma separated names of what the second server must add to the first one's answers")
 	flag.Parse()
+	names := strings.FieldsFunc(*added, func(r rune) bool { return r == ',' })
+	for _, name := range names {
+		if additions[name] == nil {
+			return fmt.Errorf("unknown addition %q", name)
+		}
+	}
 	var servers []string
 	for _, server := range []string{*a, *b} {
 		if server == "" {
@@ -73,6 +81,7 @@ func run() error {
 		}
 		sent++
 		first, second := one.send(servers[0]), one.send(servers[1])
+		complete(one, first, names)
 		if *verbose {
 			fmt.Printf("%s\n  %v\n", one, first)
 		}

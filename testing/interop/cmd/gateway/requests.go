@@ -12,6 +12,8 @@ type request struct {
 	headers            map[string]string
 	// It may go on for ever: what is said until it is silent counts.
 	stream bool
+	// The lease of all keys that it reads without their values.
+	lease string
 }
 
 func (one request) String() string {
@@ -91,6 +93,7 @@ func requests() []request {
 		post("/v3/lease/grant", `{"ID":"78","TTL":"9000000001"}`),
 		post("/v3/kv/put", `{"key":"bA==","lease":"77"}`),
 		post("/v3/kv/put", `{"key":"bA==","lease":"99"}`),
+		{method: "POST", path: "/v3/kv/range", body: `{"key":"bA==","keys_only":true}`, lease: "77"},
 		post("/v3/lease/leases", ``),
 		post("/v3/kv/lease/leases", `{}`),
 		post("/v3/lease/timetolive", `{"ID":"78","keys":true}`),
