@@ -1,5 +1,6 @@
 //! Starts servers as processes on loopback, checks that they are ready, measures and stops them.
 
+mod health;
 mod machine;
 mod membership;
 
@@ -11,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use self::health::Expectation;
+pub use self::health::with_health_checks;
 use self::machine::Machine;
 pub use self::machine::make_private_dir;
 pub use crate::ports::free_ports;
@@ -22,11 +25,13 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// Time that a member gets to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A cluster of members that run the same program. Dropping it kills them.
+/// A cluster of members that run the same program. Dropping it kills them, in a scenario after a
+/// [check of their health](with_health_checks).
 pub struct Cluster {
     members: Vec<Member>,
     /// Time limit for a member to get ready.
     timeout: Duration,
+    expectation: Expectation,
 }
 
 struct Member {
@@ -126,7 +131,7 @@ impl Cluster {
                 machine: Machine::default(),
             });
         }
-        Ok(Self { members, timeout: TIMEOUT })
+        Ok(Self { members, timeout: TIMEOUT, expectation: Expectation::default() })
     }
 
     /// Starts a member on an existing data folder, such as a restored snapshot. `restored` is what the folder was made
@@ -160,7 +165,7 @@ impl Cluster {
         let (program, data, health) = (program.to_owned(), data.to_owned(), client.clone());
         let machine = Machine::default();
         let member = Member { program, arguments, client, health, data, log, log_start: 0, process: None, machine };
-        Ok(Self { members: vec![member], timeout: TIMEOUT })
+        Ok(Self { members: vec![member], timeout: TIMEOUT, expectation: Expectation::default() })
     }
 
     /// Sets the time limit for a member to get ready, in place of three minutes.
@@ -295,9 +300,14 @@ impl Cluster {
     /// # Errors
     /// No member leads.
     pub fn put_leader_last(&mut self) -> Result {
-        let leader = self.members.iter().position(|member| leads(&member.health)).ok_or("no member leads")?;
+        let leader = self.leader().ok_or("no member leads")?;
         self.members.rotate_left(leader + 1);
         Ok(())
+    }
+
+    /// The member that leads, if one does.
+    pub fn leader(&self) -> Option<usize> {
+        self.members.iter().position(|member| leads(&member.health))
     }
 
     /// Client address of one member, as `HOST:PORT`.
