@@ -56,6 +56,7 @@ fn run(server: &Path, kind: &str) -> Result {
 /// Shows that the test can fail: members that do not sync must not pass it.
 fn control(server: &Path, kind: &str) -> Result {
     let (mut site, ledger) = (Site::start(server, kind)?, Ledger::default());
+    site.cluster.leave_unhealthy("its members lose acknowledged writes");
     site.cluster.stop();
     (0..3).for_each(|member| site.cluster.set_flag(member, "--unsafe-no-fsync", "true"));
     site.cluster.restart()?;

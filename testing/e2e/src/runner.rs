@@ -7,7 +7,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::namespaces::{self, Network};
 use crate::run::{self, Result};
-use crate::{builds, options};
+use crate::{builds, member, options};
 
 /// A scenario as nextest sees it.
 pub struct Test {
@@ -58,7 +58,8 @@ impl Test {
     }
 
     fn run_here(self) -> Result {
-        (self.run)(&options::SERVER.get().unwrap_or_else(|| builds::path("dolmen")))
+        let server = options::SERVER.get().unwrap_or_else(|| builds::path("dolmen"));
+        member::with_health_checks(&server, || (self.run)(&server))
     }
 
     /// Starts this program again in new namespaces. Only root can make them.

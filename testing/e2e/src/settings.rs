@@ -2,6 +2,7 @@
 //!
 //! [`scenarios`] lists them, each with the values that it cannot take. They get their clusters from a [`World`].
 
+mod founding;
 mod limits;
 mod prefix;
 mod scenarios;
@@ -23,23 +24,26 @@ pub fn tests() -> impl Iterator<Item = Test> {
         let is_alone = name.strip_prefix("doctor-").map_or_else(|| hostile::runs_alone(name), doctor::runs_alone);
         settings_of(scenario).into_iter().map(move |setting| {
             let test = test("settings", name, &scenario.cannot, setting, scenario.run);
-            test.in_ci_if(scenario.ci_setting.is_some()).alone_if(is_alone)
+            test.in_ci_if(!scenario.ci_settings.is_empty()).alone_if(is_alone)
         })
     })
 }
 
 fn settings_of(scenario: &Scenario) -> Vec<Setting> {
     let mut excluded = scenario.cannot.values();
+    if !scenario.draws_foundings {
+        excluded.extend(Value::FOUNDINGS);
+    }
     if options::QUICK.is_set() {
         // Building the previous release takes longer than all quick scenarios.
         excluded.push(Value::Upgraded);
     }
-    let of_ci = scenario.ci_setting.filter(|_| options::QUICK.is_set() && !options::SEED.is_set());
+    let of_ci = if options::QUICK.is_set() && !options::SEED.is_set() { scenario.ci_settings } else { &[] };
     match (options::SETTING.get(), of_ci) {
         (Some(setting), _) => vec![setting],
         _ if options::PAIRS.is_set() => Setting::cover(options::seed(), scenario.name, &excluded),
-        (None, Some(text)) => vec![text.parse().expect("the table has valid settings")],
-        (None, None) => vec![Setting::draw(options::seed(), scenario.name, &excluded)],
+        (None, []) => vec![Setting::draw(options::seed(), scenario.name, &excluded)],
+        (None, texts) => texts.iter().map(|text| text.parse().expect("the table has valid settings")).collect(),
     }
 }
 
@@ -61,8 +65,18 @@ pub fn test(
             return runner::skip("this setting needs root");
         }
         println!("to repeat: cargo xtask scenarios {suite}::{name} --setting {setting}");
-        let etcd = options::ETCD.get().map_or_else(|| GoBinary::Etcd36.build(), Ok)?;
+        let etcd = options::ETCD.get().map_or_else(|| etcd_of(setting).build(), Ok)?;
         let previous = setting.has(Value::Upgraded).then(upgrade::previous_server).transpose()?;
         run(&World::in_setting(server, &format!("{suite}-{name}"), setting, &etcd, previous.as_deref())?)
     })
+}
+
+fn etcd_of(setting: Setting) -> GoBinary {
+    if setting.has(Value::Mixed35) {
+        GoBinary::Etcd35
+    } else if setting.has(Value::Mixed37) {
+        GoBinary::Etcd37
+    } else {
+        GoBinary::Etcd36
+    }
 }

@@ -6,10 +6,11 @@
 //! | `certificates` | a certificate authority for members and clients |
 //! | [`outcome`] | how a tool has ended, with assertions on that |
 //! | [`process`] | one server process: its log, readiness, signals and exit |
-//! | [`member`] | a cluster of Dolmen or etcd members on loopback |
+//! | [`member`] | a cluster of Dolmen or etcd members on loopback, and the check of its health |
 //! | [`control_plane`] | Kubernetes' API server and controllers on such a cluster |
 //! | [`balancer`] | a TCP balancer in front of members, or one forwarded port |
 //! | [`ports`] | free ports |
+//! | [`resolver`] | a DNS server for a scenario, with SRV records |
 //! | [`netns`] | runs a program in its own network namespace |
 //! | [`namespaces`] | gives a scenario its own ports, processes and mounts |
 //! | [`options`] | what `cargo xtask scenarios` tells the scenarios |
@@ -39,6 +40,7 @@ pub mod options;
 pub mod outcome;
 pub mod ports;
 pub mod process;
+pub mod resolver;
 pub mod run;
 pub mod setting;
 pub mod wait;

@@ -29,8 +29,20 @@ pub enum Value {
     Mount,
     /// The log is on its own volume, by a link at `member/wal`.
     Link,
-    /// The server under test has founded the cluster.
+    /// The server under test has founded the cluster, with the same `--initial-cluster` on all members.
     Founded,
+    /// Each founder had other names and another order in its `--initial-cluster`.
+    Renamed,
+    /// The founders have found each other by SRV records.
+    Srv,
+    /// The founders have found each other by v3 discovery.
+    Discovered,
+    /// One founder was etcd 3.5.
+    Mixed35,
+    /// One founder was etcd 3.6.
+    Mixed36,
+    /// One founder was etcd 3.7.
+    Mixed37,
     /// etcd has founded it.
     Migrated,
     /// It is restored from a snapshot.
@@ -53,12 +65,29 @@ pub enum Value {
     Tenant,
 }
 
+impl Value {
+    /// The other ways of founding, after which two members are replaced. Only a cluster of three takes them.
+    pub const FOUNDINGS: [Self; 6] =
+        [Self::Renamed, Self::Srv, Self::Discovered, Self::Mixed35, Self::Mixed36, Self::Mixed37];
+}
+
 /// The first value of each is the default.
 const DIMENSIONS: [&[Value]; 7] = [
     &[Value::Plain, Value::Tls, Value::Password],
     &[Value::Root, Value::User],
     &[Value::Inside, Value::Flag, Value::Mount, Value::Link],
-    &[Value::Founded, Value::Migrated, Value::Restored, Value::Upgraded],
+    &[
+        Value::Founded,
+        Value::Renamed,
+        Value::Srv,
+        Value::Discovered,
+        Value::Mixed35,
+        Value::Mixed36,
+        Value::Mixed37,
+        Value::Migrated,
+        Value::Restored,
+        Value::Upgraded,
+    ],
     &[Value::New, Value::Aged],
     &[Value::Direct, Value::Balancer, Value::Forwarded],
     &[Value::Admin, Value::Tenant],
@@ -126,9 +155,9 @@ impl Setting {
         self.is_secured() || self.has(Value::Tenant)
     }
 
-    /// Whether it changes the user, or mounts a volume.
+    /// Whether it changes the user, mounts a volume, or has a name server.
     pub fn needs_root(self) -> bool {
-        self.has(Value::User) || !self.has(Value::Inside)
+        self.has(Value::User) || !self.has(Value::Inside) || self.has(Value::Srv)
     }
 }
 
@@ -201,7 +230,7 @@ mod tests {
         for value in DIMENSIONS.concat() {
             all.extend(all.clone().into_iter().map(|setting| setting.with(value)));
         }
-        assert_eq!(all.len(), 3 * 2 * 4 * 4 * 2 * 3 * 2);
+        assert_eq!(all.len(), 3 * 2 * 4 * 10 * 2 * 3 * 2);
         for setting in all {
             assert_eq!(setting.to_string().parse(), Ok(setting));
         }
@@ -223,9 +252,11 @@ mod tests {
     #[test]
     fn a_cover_has_every_pair_of_the_values_that_are_not_excluded() {
         let exclusions: [&[Value]; 3] = [&[], &[Value::Tls], &[Value::Mount, Value::Founded, Value::Upgraded]];
-        for (seed, excluded) in (0..30).zip(exclusions.into_iter().cycle()) {
-            let cover = Setting::cover(seed, "a", excluded);
-            assert!(cover.len() <= 20, "{} settings", cover.len());
+        for (seed, excluded) in (0..60).zip(exclusions.into_iter().cycle()) {
+            let (foundings, most): (&[Value], _) = if seed < 30 { (&Value::FOUNDINGS, 20) } else { (&[], 44) };
+            let excluded = [excluded, foundings].concat();
+            let cover = Setting::cover(seed, "a", &excluded);
+            assert!(cover.len() <= most, "{} settings", cover.len());
             for (at, dimension) in DIMENSIONS.iter().enumerate() {
                 for first in *dimension {
                     for second in DIMENSIONS[..at].concat() {

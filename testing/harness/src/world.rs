@@ -5,9 +5,11 @@
 //! | module | job |
 //! |---|---|
 //! | `past` | gives a cluster its origin, its age and its users |
+//! | [`founding`] | founds a cluster from SRV records, by discovery or together with etcd, and replaces members |
 //! | `tools` | runs the tools by the setting's route, as root or as its caller |
 //! | `http` | calls the JSON gateway and the other HTTP routes |
 
+pub mod founding;
 mod http;
 mod past;
 mod tools;
@@ -78,7 +80,8 @@ impl World {
         Ok(world)
     }
 
-    /// This world in another setting. The origins `migrated` and `upgraded` need the programs of [`World::in_setting`].
+    /// This world in another setting. An origin with etcd or the previous release needs the programs of
+    /// [`World::in_setting`].
     pub fn with(mut self, setting: Setting) -> Result<Self> {
         let mut tls = None;
         if setting.is_secured() {
@@ -109,7 +112,8 @@ impl World {
         self.dir().join("go/etcd")
     }
 
-    fn previous_release(&self) -> PathBuf {
+    /// It exists only in a world from [`World::in_setting`] that was given one.
+    pub fn previous_release(&self) -> PathBuf {
         self.dir().join("previous/etcd")
     }
 
@@ -130,6 +134,9 @@ impl World {
         let founders = cluster.initial_cluster(0..count);
         (0..count).for_each(|member| cluster.set_flag(member, "--initial-cluster", &founders));
         past::create(self, &mut cluster, count).map_err(|why| format!("while creating the setting: {why}"))?;
+        if self.setup.setting.has_users() {
+            cluster.set_login("root", PASSWORD);
+        }
         if !self.setup.setting.has(Value::Direct) {
             self.advertise_closed_ports(&mut cluster, count + spares)?;
         }

@@ -188,6 +188,7 @@ impl Life {
 
 fn configure(tools: &Tools, habits: Habits, dir: &Path) -> Result<Deployment> {
     let mut deployment = Deployment::with_backups(tools, MEMBERS, dir, BACKUP_INTERVAL)?;
+    deployment.cluster.leave_unhealthy("its clock is years away from doctor's");
     deployment.set_flag("--backup-keep", BACKUP_KEEP);
     deployment.set_flag("--heartbeat-interval", "250");
     deployment.set_flag("--election-timeout", "2500");

@@ -55,6 +55,7 @@ impl<'a> Site<'a> {
             Others::Leader => (1, 1),
         };
         let mut cluster = world.prepare_with_spares(count, spares, "cluster", FLAGS)?;
+        cluster.leave_unhealthy("the member under test stays down");
         if operation.begins_on_etcd {
             cluster.set_program(&world.go_etcd());
         }

@@ -111,6 +111,7 @@ pub fn enable_users(ctl: &Ctl) -> Result {
 
 pub fn users(suite: &Suite) -> Result {
     let mut cluster = suite.start(3, &["--bcrypt-cost=4"])?;
+    cluster.leave_unhealthy("it loses its quorum");
     let first = suite.ctl(cluster.client(0));
     for key in ["/registry/namespaces/default", "/registry/secrets/default/a"] {
         first.run(&["put", key, &format!("k8s:enc:aescbc:v1:key1:{VALUE}")])?;
@@ -170,6 +171,7 @@ pub fn identity(suite: &Suite) -> Result {
     Authority::new(dir, "ca", 900)?.issue("server", &certificate("server", 90)?)?;
     let flags = ["--bcrypt-cost=4", "--client-cert-auth"];
     let mut cluster = Cluster::start_at(&suite.world.server, &free_ports(9)?, &dir.join("three"), &flags, Some(dir))?;
+    cluster.leave_unhealthy("it loses its quorum");
     let file = |flag: &str, name: &str| format!("--{flag}={}", dir.join(name).display());
     let certified = suite.ctl(&format!("https://{}", cluster.client(0))).with(&[
         &file("cacert", "ca.crt"),

@@ -94,6 +94,7 @@ fn has_caught_up(suite: &Suite, address: &str) -> Result {
 
 pub fn membership(suite: &Suite) -> Result {
     let mut cluster = suite.world.prepare_with_spares(3, 1, "four", &["--strict-reconfig-check=false"])?;
+    cluster.leave_unhealthy("one peer port stays unreachable");
     (0..3).try_for_each(|member| cluster.spawn_one(member))?;
     (0..3).try_for_each(|member| cluster.wait_one(member))?;
     let ctl = suite.ctl(cluster.client(0));
@@ -132,6 +133,7 @@ pub fn membership(suite: &Suite) -> Result {
 
 pub fn outages(suite: &Suite) -> Result {
     let mut cluster = suite.start(3, &[])?;
+    cluster.leave_unhealthy("two members stay down");
     wait::until(PATIENCE, || cluster.put_leader_last())?;
     let (all, leader) = (suite.ctl(&cluster.endpoints()), suite.ctl(cluster.client(2)));
     let ids: Vec<u32> = cluster.ids().collect();
@@ -163,6 +165,7 @@ pub fn outages(suite: &Suite) -> Result {
 
 pub fn histories(suite: &Suite) -> Result {
     let mut cluster = suite.start(3, &[])?;
+    cluster.leave_unhealthy("its members have different histories");
     let ctl = suite.ctl(cluster.client(0));
     // A cluster from etcd gets its timeline a few seconds after the migration. Until then, nothing is compared.
     wait::until(PATIENCE, || {
@@ -205,6 +208,7 @@ pub fn restores(suite: &Suite) -> Result {
         drop(source);
 
         let mut cluster = suite.prepare_empty(2, &[])?;
+        cluster.leave_unhealthy("each member is a cluster of its own");
         cluster.set_program(&program);
         for member in 0..2 {
             let mut restore = std::process::Command::new(&suite.dolmen);

@@ -43,6 +43,7 @@ pub fn starts(suite: &Suite) -> Result {
     first_start(suite)?;
 
     let mut cluster = suite.start(3, &["--bcrypt-cost=4"])?;
+    cluster.leave_unhealthy("one member becomes a cluster of its own");
     let address = cluster.client(0).to_owned();
     let (anonymous, login) = (suite.ctl(&address), format!("--user=root:{PASSWORD}"));
     enable_users(&anonymous)?;

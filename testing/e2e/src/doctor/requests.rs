@@ -27,6 +27,7 @@ fn refused<T>(times: usize, request: impl Fn() -> Result<T>) -> Result {
 fn failures(suite: &Suite) -> Result {
     const FAILURES: &str = "warn clients.failures";
     let mut cluster = suite.start(2, &["--election-timeout=3000"])?;
+    cluster.leave_unhealthy("it loses its quorum");
     let (address, ctl) = (&cluster.client(0).to_owned(), suite.ctl(cluster.client(0)));
     (0..3).try_for_each(|_| suite.put(address, "/app/key", 3))?;
     ctl.run(&["compaction", &suite.world.revision(address)?])?;

@@ -71,6 +71,7 @@ fn run(world: &World) -> Result<String> {
         world.ctl(&addresses[0], &["user", "grant-role", user, "root"])?;
     }
     world.ctl(&addresses[0], &["auth", "enable"])?;
+    cluster.set_login("root", PASSWORD);
 
     let progress = Progress::default();
     let log: Log = std::thread::scope(|scope| {

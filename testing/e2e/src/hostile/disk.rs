@@ -157,6 +157,7 @@ fn alone(world: &World) -> Result<String> {
     let took = waiting.elapsed();
     small.make_room()?;
     wait_for_condition(world, &at, false)?;
+    cluster.check_health()?;
     Ok(format!("taken again after {:.1} s", took.as_secs_f64()))
 }
 
@@ -185,6 +186,7 @@ fn exhausted(world: &World) -> Result<String> {
     small.make_room()?;
     cluster.restart()?;
     has_keys(world, &at, 2)?;
+    cluster.check_health()?;
     Ok("it returned, and lost nothing".to_owned())
 }
 
@@ -194,6 +196,7 @@ fn nearly(world: &World) -> Result<String> {
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &[], None)?;
     let disks = (0..3).map(|member| Small::mount(cluster.data(member))).collect::<Result<Option<Vec<_>>>>()?;
     let Some(disks) = disks else { return runner::skip(CANNOT_MOUNT) };
+    cluster.leave_unhealthy("all disks stay full");
     cluster.restart()?;
     let at = cluster.client(0);
     let accepted = |words: &[&str]| wait::until(THRESHOLD, || world.ctl(at, words).map(drop));
@@ -220,6 +223,7 @@ fn needed(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("m");
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &[], None)?;
     let Some(small) = Small::mount(cluster.data(2))? else { return runner::skip(CANNOT_MOUNT) };
+    cluster.leave_unhealthy("one disk stays full, and one member down");
     cluster.restart()?;
     lead(world, &cluster)?;
     small.fill()?;

@@ -63,6 +63,7 @@ const FLAGS: &[&str] = &["--log-level=info"];
 fn start(world: &World, full: usize, others: &Path) -> Result<(Cluster, Small)> {
     let mut cluster = Cluster::prepare(others, &member::free_ports(9)?, &world.scratch.dir.join("m"), FLAGS, None)?;
     cluster.set_program_of(full, &world.server);
+    cluster.leave_unhealthy("one disk stays full, and one link cut");
     let small = Small::mount(cluster.data(full))?.ok_or(CANNOT_MOUNT)?;
     for member in 0..3 {
         let group = format!("--regid={}", FIRST_GROUP + member);
@@ -137,6 +138,7 @@ fn beside_lagging(world: &World) -> Result<String> {
     let (Some(filling), Some(lagging)) = (Small::mount(cluster.data(1))?, Small::mount(cluster.data(2))?) else {
         return runner::skip(CANNOT_MOUNT);
     };
+    cluster.leave_unhealthy("two disks stay full");
     cluster.restart()?;
     lead(world, &cluster)?;
     cluster.stop_one(2);

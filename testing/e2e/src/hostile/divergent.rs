@@ -56,6 +56,7 @@ enum Variant {
 
 fn run(world: &World, variant: Variant) -> Result<String> {
     let mut cluster = world.prepare(3, "cluster", &[])?;
+    cluster.leave_unhealthy("one member has a wrong value");
     if variant == Variant::BesideGo {
         let etcd = GoBinary::Etcd37.build()?;
         (0..2).for_each(|member| cluster.set_program_of(member, &etcd));
@@ -118,6 +119,7 @@ fn alarm(world: &World) -> Result<String> {
     let dir = world.scratch.dir.join("cluster");
     let check = ["--corrupt-check-time=1s"];
     let mut cluster = Cluster::prepare(&world.server, &member::free_ports(9)?, &dir, &check, None)?;
+    cluster.leave_unhealthy("the alarm CORRUPT stays raised");
     cluster.set_program_of(1, &GoBinary::Etcd37.build()?);
     cluster.restart()?;
     world.ctl(cluster.client(0), &["put", "a", &String::from_utf8_lossy(RIGHT)])?;

@@ -155,6 +155,7 @@ fn beside_others(world: &World) -> Result<Option<(Duration, Figures, Figures)>> 
         return Err(format!("the member whose disk hung has ended: {}", cluster.said(0)));
     }
     wait::until(THRESHOLD, || world.ctl(cluster.client(0), &["put", "a", "2"]).map(drop))?;
+    cluster.check_health()?;
     cluster.kill();
     Ok(Some((led, there, elsewhere)))
 }

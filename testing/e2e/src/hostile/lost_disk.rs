@@ -47,6 +47,7 @@ const ROOT: &str = "--user=root:secret";
 
 fn removed(world: &World) -> Result<String> {
     let mut cluster = Cluster::start(&world.server, 3, &world.scratch.dir.join("m"), &["--bcrypt-cost=4"])?;
+    cluster.leave_unhealthy("it loses its quorum");
     lead(world, &cluster)?;
     let at = cluster.client(0).to_owned();
     let watch = Watch::open(world, &at)?;

@@ -62,6 +62,7 @@ fn run(world: &World, leader: Option<PathBuf>, receiver: Receiver) -> Result<Str
     let ports = member::free_ports(6)?;
     let peer = |member: usize| format!("http://127.0.0.1:{}", ports[3 * member + 1]);
     let mut cluster = Cluster::prepare(&world.server, &ports, &world.scratch.dir.join("m"), FLAGS, None)?;
+    cluster.leave_unhealthy("the learner's disk stays nearly full");
     let data = cluster.data(LEARNER).to_owned();
     let Some(_small) = Small::mount(&data)? else { return runner::skip(CANNOT_MOUNT) };
     resize(&data, DISK_MIB)?;

@@ -62,6 +62,7 @@ fn run(world: &World, others: Option<&Path>) -> Result<String> {
     refused(&mut cluster, "existing")?;
     re_add(world, &mut cluster)?;
     whole(world, &cluster, 2)?;
+    cluster.check_health()?;
     // If it is alone, it waits and can be stopped.
     cluster.kill();
     cluster.wipe(2)?;

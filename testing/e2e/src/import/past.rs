@@ -243,6 +243,8 @@ impl<'a> Past<'a> {
         if self.snapshots && metrics.contains("\ndolmen_snapshots_installed_total 0") {
             return Err("the first member has caught up without a snapshot".into());
         }
+        self.cluster.check_health()?;
+        self.cluster.leave_unhealthy("one member stays down");
         // The other two must be a quorum.
         self.stop(1)?;
         self.write(1)

@@ -33,6 +33,7 @@ pub fn swap(release: &Release, dolmen: &Path, tools: &Path, dir: &Path) -> Resul
                 cluster.set_program_of(member, dolmen);
                 cluster.restart()?;
             }
+            cluster.check_health()?;
             for member in 0..3 {
                 std::thread::sleep(BETWEEN);
                 cluster.stop_one(member);

@@ -76,7 +76,9 @@ fn prepare(program: &Path, client_ports: [u16; 3], dir: &Path) -> Result<Cluster
     if dir.exists() {
         run::remove(dir)?;
     }
-    Cluster::prepare(program, &ports, dir, &TIMING, None)
+    let mut cluster = Cluster::prepare(program, &ports, dir, &TIMING, None)?;
+    cluster.leave_unhealthy("it has wrong URLs, a lost member, or a second cluster with its ids");
+    Ok(cluster)
 }
 
 /// The key that is lost and restored in one way.

@@ -70,6 +70,7 @@ impl Deployment {
         let client = Client::anonymous(self.cluster.client(0));
         client.clear()?;
         client.enable_auth()?;
+        self.cluster.set_login("root", PASSWORD);
         Ok(self.write(History::default()))
     }
 

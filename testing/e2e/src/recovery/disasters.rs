@@ -79,6 +79,7 @@ fn lose_all_disks(tools: &Tools, site: &mut Deployment, writer: Writer) -> Resul
     site.cluster.restart()?;
     let history = writer.stop()?;
     expect("the state with the late member", site.state()?, history.state())?;
+    site.cluster.check_health()?;
     Ok(site.write(history))
 }
 

@@ -44,6 +44,7 @@ pub fn upgrade(from: &Path, server: &Path, dir: &Path) -> Result {
     }
     site.wait_for_status(false)?;
     let history = writer.stop()?;
+    site.cluster.check_health()?;
     site.cluster.stop();
     new.expect_timelines(&["latest"])?;
     for tools in [&new, &old] {

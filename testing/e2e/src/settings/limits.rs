@@ -5,8 +5,20 @@ use dolmen_harness::setting::{Setting, Value};
 /// The values with TLS and users.
 pub const SECURED: &[Value] = &[Value::Tls, Value::Password];
 /// For a scenario that begins with etcd's files.
-pub const ONLY_ETCD: Limit =
-    (&[Value::Founded, Value::Restored, Value::Upgraded], "it begins with the files of a running etcd");
+pub const ONLY_ETCD: Limit = (
+    &[
+        Value::Founded,
+        Value::Renamed,
+        Value::Srv,
+        Value::Discovered,
+        Value::Mixed35,
+        Value::Mixed36,
+        Value::Mixed37,
+        Value::Restored,
+        Value::Upgraded,
+    ],
+    "it begins with the files of a running etcd",
+);
 
 /// Values that a scenario cannot take, and the reason.
 pub type Limit = (&'static [Value], &'static str);

@@ -2,23 +2,29 @@
 
 use dolmen_harness::setting::Value;
 
-use super::{Limit, Limits, ONLY_ETCD, SECURED, prefix};
+use super::{Limit, Limits, ONLY_ETCD, SECURED, founding, prefix};
 use crate::run::Result;
 use crate::world::World;
 use crate::{doctor, hostile, recovery, shadow, undo_from_snapshot};
 
 pub struct Scenario {
     pub name: &'static str,
-    /// The setting in which CI runs it, if it does.
-    pub ci_setting: Option<&'static str>,
+    /// The settings in which CI runs it.
+    pub ci_settings: &'static [&'static str],
     pub cannot: Limits,
+    /// Whether its draws include [`Value::FOUNDINGS`], which double the number of its pairs.
+    pub draws_foundings: bool,
     /// Returns the measurements in one line.
     pub run: fn(&World) -> Result<String>,
 }
 
 impl Scenario {
-    const fn in_ci(self, setting: &'static str) -> Self {
-        Self { ci_setting: Some(setting), ..self }
+    const fn in_ci(self, settings: &'static [&'static str]) -> Self {
+        Self { ci_settings: settings, ..self }
+    }
+
+    const fn with_foundings(self) -> Self {
+        Self { draws_foundings: true, ..self }
     }
 
     const fn not(self, limits: &'static [Limit]) -> Self {
@@ -27,7 +33,7 @@ impl Scenario {
 }
 
 const fn scenario(name: &'static str, run: fn(&World) -> Result<String>) -> Scenario {
-    Scenario { name, ci_setting: None, cannot: Limits::NONE, run }
+    Scenario { name, ci_settings: &[], cannot: Limits::NONE, draws_foundings: false, run }
 }
 
 const OWN_USERS: Limit =
@@ -54,21 +60,26 @@ pub const SCENARIOS: &[Scenario] = &[
     scenario("disk-full", |world| hostile::run_one("disk-full", world)).not(&[ONLY_ROOT]),
     scenario("disk-full-beside-others", |world| hostile::run_one("disk-full-beside-others", world)).not(&[ONLY_ROOT]),
     scenario("divergent", |world| hostile::run_one("divergent", world))
-        .in_ci("password,link,migrated,aged")
+        .with_foundings()
+        .in_ci(&["password,link,migrated,aged"])
         .not(&[ONLY_ROOT]),
+    scenario("founding", founding::run)
+        .with_foundings()
+        .in_ci(&["renamed", "tls,srv", "discovered", "mixed35", "mixed36", "mixed37"])
+        .not(&[(&[Value::Founded, Value::Migrated, Value::Restored, Value::Upgraded], "it tests the other origins")]),
     scenario("growing", |world| hostile::run_one("growing", world)),
-    scenario("quota", |world| hostile::run_one("quota", world)),
-    scenario("rescue", |world| hostile::run_one("rescue", world)).in_ci("flag,aged,forwarded,tenant"),
-    scenario("restored", |world| hostile::run_one("restored", world)).in_ci("tls,user,flag,restored,aged,tenant"),
+    scenario("quota", |world| hostile::run_one("quota", world)).with_foundings(),
+    scenario("rescue", |world| hostile::run_one("rescue", world)).in_ci(&["flag,aged,forwarded,tenant"]),
+    scenario("restored", |world| hostile::run_one("restored", world)).in_ci(&["tls,user,flag,restored,aged,tenant"]),
     scenario("wiped", |world| hostile::run_one("wiped", world)).not(&[ONLY_ROOT]),
     scenario("prefix-history", prefix::history),
-    scenario("prefix-undo", prefix::undo),
+    scenario("prefix-undo", prefix::undo).with_foundings(),
     scenario("disasters", recovery::disasters).not(&[
         (SECURED, "it has users of its own, and its writer has no TLS"),
         OWN_ADDRESSES,
         ONLY_ROOT,
     ]),
-    scenario("undo", undo_from_snapshot::on_dolmen).in_ci("password,user,migrated,aged,balancer").not(&[ALL_KEYS]),
+    scenario("undo", undo_from_snapshot::on_dolmen).in_ci(&["password,user,migrated,aged,balancer"]).not(&[ALL_KEYS]),
     scenario("undo-on-etcd", undo_from_snapshot::on_etcd).not(&[ONLY_ETCD, ALL_KEYS]),
     scenario("undo-revisions", undo_from_snapshot::from_revisions).not(&[ONLY_ETCD, ONLY_A_CLIENT, ALL_KEYS]),
     scenario("shadow-cut-off", |world| shadow::run_one("client-cut-off-3.6", world)).not(SHADOW),
@@ -80,7 +91,7 @@ pub const SCENARIOS: &[Scenario] = &[
     ]),
     scenario("shadow-undo", |world| shadow::run_one("undo-3.6", world)).not(SHADOW),
     scenario("doctor-backups", |world| doctor::run_one("backups", world))
-        .in_ci("tls,user,flag,migrated,aged")
+        .in_ci(&["tls,user,flag,migrated,aged"])
         .not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-clients", |world| doctor::run_one("clients", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-endpoints", |world| doctor::run_one("endpoints", world)).not(&[
@@ -97,7 +108,7 @@ pub const SCENARIOS: &[Scenario] = &[
     scenario("doctor-flags", |world| doctor::run_one("flags", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-histories", |world| doctor::run_one("histories", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-kubernetes", |world| doctor::run_one("kubernetes", world))
-        .in_ci("mount")
+        .in_ci(&["mount"])
         .not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-machine", |world| doctor::run_one("machine", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-membership", |world| doctor::run_one("membership", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
@@ -109,7 +120,7 @@ pub const SCENARIOS: &[Scenario] = &[
     scenario("doctor-outages", |world| doctor::run_one("outages", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-requests", |world| doctor::run_one("requests", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-restarts", |world| doctor::run_one("restarts", world))
-        .in_ci("tls,user,restored")
+        .in_ci(&["tls,user,restored"])
         .not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-restores", |world| doctor::run_one("restores", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),
     scenario("doctor-space", |world| doctor::run_one("space", world)).not(&[OWN_ADDRESSES, ONLY_ROOT]),

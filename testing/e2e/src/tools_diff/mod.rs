@@ -28,7 +28,6 @@ mod mirrors;
 mod offline;
 mod play;
 mod prose;
-mod resolver;
 mod txn;
 mod utl;
 mod watch;
@@ -37,6 +36,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+use dolmen_harness::resolver;
 
 use crate::go::{self, GoBinary};
 use crate::options;

@@ -58,6 +58,7 @@ impl Site {
             fault: cell.fault,
             dir: dir.to_owned(),
         };
+        site.cluster.leave_unhealthy("the fault of the cell lasts");
         site.prepare_fault(peer_ports)?;
         for member in 0..3 {
             site.cluster.set_flag(member, "--log-level", "info");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
-use super::World;
+use super::{World, founding};
 use crate::member::{Cluster, free_ports};
 use crate::run::{self, Result};
 use crate::setting::Value;
@@ -46,7 +46,9 @@ pub fn create(world: &World, cluster: &mut Cluster, count: usize) -> Result {
     if count == 0 || setting.has(Value::Founded) && setting.has(Value::New) && !setting.has_users() {
         return Ok(());
     }
-    if setting.has(Value::Migrated) {
+    if count == founding::FOUNDERS && Value::FOUNDINGS.iter().any(|way| setting.has(*way)) {
+        founding::found_and_replace(world, cluster)?;
+    } else if setting.has(Value::Migrated) {
         cluster.set_program(&world.go_etcd());
     } else if setting.has(Value::Upgraded) {
         cluster.set_program(&world.previous_release());
