@@ -85,6 +85,12 @@ pub const STAGES: &[Stage] = &[
         run: || e2e(&["upgrade"]),
     },
     Stage {
+        name: "alarms",
+        what: "an upgrade ends the false alarms of 0.6.0, and a rollback to the last release raises none",
+        needs: &[Need::Server, Need::Go, Need::Other(|| has_commit(RELEASE))],
+        run: || e2e(&["alarms"]),
+    },
+    Stage {
         name: "previous",
         what: "the last release's own tests, unedited",
         needs: &[Need::Server, Need::Go, Need::Other(|| has_commit(RELEASE))],

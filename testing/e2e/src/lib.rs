@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod age;
+mod alarms;
 mod buckets;
 mod controllers;
 mod crash_points;
@@ -73,6 +74,7 @@ fn tests() -> Vec<Test> {
         Test::new("upgrade", upgrade::run).alone(),
     ];
     tests.extend(age::tests());
+    tests.extend(alarms::tests());
     tests.extend(controllers::tests());
     tests.extend(crash_points::tests());
     tests.extend(dependents::tests());

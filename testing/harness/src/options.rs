@@ -59,13 +59,14 @@ pub const RUN: Flag = Flag::new("--run", "TEXT", "only these functions, points, 
 ]);
 pub const SAMPLE: Flag = Flag::new("--sample", "N", "only so many of them, drawn by the seed").of(RUN.suites);
 pub const FROM: Flag = Flag::new("--from", "COMMIT|BINARY", "the earlier server (the last release)").of(&[
+    "alarms",
     "upgrade",
     "recovery",
     "settings",
     "crash-points",
 ]);
 pub const ETCD: Flag =
-    Flag::new("--etcd", PATH, "use this etcd").of(&["doctor", "settings", "crash-points", "twin", "kube"]);
+    Flag::new("--etcd", PATH, "use this etcd").of(&["alarms", "doctor", "settings", "crash-points", "twin", "kube"]);
 pub const SETTING: Flag =
     Flag::new("--setting", "TEXT", "use this setting, such as tls,user,aged").of(&["settings", "crash-points"]);
 pub const PAIRS: Flag = Flag::new("--pairs", "", "cover every pair of values").of(&["settings"]);

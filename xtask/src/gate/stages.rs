@@ -63,6 +63,12 @@ pub const STAGES: &[Stage] = &[
         run: nightly::upgrade_from_etcd,
     },
     Stage {
+        name: "alarms",
+        what: "an upgrade ends the false alarms of 0.6.0, and a rollback to the last release raises none",
+        needs: &[],
+        run: || e2e(&["alarms"]),
+    },
+    Stage {
         name: "power-loss",
         what: "six power losses each on ext4 and XFS",
         needs: &[Need::Other(check_xfs)],
