@@ -708,11 +708,13 @@ impl Store {
     /// # Errors
     /// Errors of the log. The store must not be used after one.
     pub fn install(&mut self, restored: Restored) -> Result<OpenReport, OpenError> {
-        let Restored { replacement, replay, index, term } = restored;
-        self.log.install(replacement)?;
-        self.log.mark_dead(&replay.dead);
+        let Restored { mut replacement, replay, index, term } = restored;
         let report = replay.report(index, term);
+        // This may wait for the disk, so it comes before the lock.
+        replacement.commit()?;
+        // Readers take the segments and the index under this lock, so they get both from the same store.
         let mut inner = self.shared.inner.write();
+        self.log.install(replacement)?;
         inner.log = self.log.reader();
         inner.pending.clear();
         inner.current = report.revision;
@@ -725,6 +727,7 @@ impl Store {
         inner.epoch += 1;
         drop(pins);
         drop(inner);
+        self.log.mark_dead(&replay.dead);
         let writer = std::mem::take(&mut self.writer);
         self.log.discard(Box::new((replaced, writer)));
         self.floor = report.compact_revision.unwrap_or(0);

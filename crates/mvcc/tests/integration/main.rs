@@ -7,6 +7,7 @@ mod concurrency;
 mod edges;
 mod golden;
 mod inspect;
+mod install;
 mod model;
 mod slices;
 mod thinning;
