@@ -6,6 +6,9 @@
 //! record below the floor only counts if a later one confirms it. Versions that were thinned out are reported as [`Gap`]s.
 //! The key prefixes of [routine objects](crate::routine) have their own, higher floor, below which only confirmed
 //! records count.
+//!
+//! A read has a view of the log, which keeps replaced files on the disk. A caller that has to wait *pauses* the read, which
+//! then keeps only its position, and continues in a new view. It fails if the records that it still needs are gone by then.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -16,9 +19,9 @@ use dolmen_types::{KeyRange, Revision};
 
 use crate::kv::KeyValueRef;
 use crate::range::RangeError;
-use crate::reader::{ReadTxn, Reader};
+use crate::reader::Reader;
 use crate::routine::{folder_gaps, is_routine, may_be_routine};
-use crate::store::Steps;
+use crate::store::{Capture, Pin, Steps};
 use crate::thinning::{FIRST_KEPT, Gap, gap};
 
 /// Number of record headers that one call of `turn` reads, which takes about a millisecond.
@@ -59,10 +62,15 @@ struct KeyState {
     is_followed: bool,
 }
 
-/// A range of keys as of an earlier revision; see [`Reader::past_state`]. Superseded revisions are kept while this value
-/// exists.
+/// A range of keys as of an earlier revision; see [`Reader::past_state`]. Compactions are delayed until its scan is done.
 pub struct PastState {
-    read: ReadTxn,
+    reader: Reader,
+    /// `None` while the read is paused.
+    view: Option<Capture>,
+    /// Whether the view is a later one than that of the scan, and so may lack records.
+    was_paused: bool,
+    /// The records that are left to scan, and the pin of the index; `None` when the scan is done.
+    scan: Option<(Steps, Pin)>,
     filter: PastFilter,
     at: i64,
     floor: i64,
@@ -70,7 +78,6 @@ pub struct PastState {
     routine_to: i64,
     /// The work done in the current call of `turn`, counted in record headers read.
     work: usize,
-    records: Steps,
     found: BTreeMap<Bytes, KeyState>,
     gaps: BTreeMap<Bytes, Gap>,
     held: usize,
@@ -78,15 +85,25 @@ pub struct PastState {
 
 /// The changes of a range of keys, in order; see [`Reader::past_changes`].
 pub struct PastChanges {
-    read: ReadTxn,
+    reader: Reader,
+    /// The view, and the records that are left to scan in it; `None` while the read is paused.
+    scan: Option<(Capture, Steps)>,
     filter: PastFilter,
+    deletions_only: bool,
     revisions: RangeInclusive<i64>,
+    /// The scan has seen the records before this revision.
+    scanned: Revision,
+    /// The changes and gaps before this revision have been returned. It is above `scanned` while a scan is repeated.
+    returned: Revision,
+    /// The history floor when the read began.
+    floor: i64,
     /// The revision up to which versions may have been thinned out; 0 if the requested revisions lack none.
     thinned_to: i64,
-    records: Steps,
+    /// The same for routine objects.
+    routine_to: i64,
     /// The last version seen of each key whose later versions may have been thinned out.
     last: BTreeMap<Bytes, Version>,
-    /// The ranges of missing changes to report with the first page.
+    /// The ranges of missing changes to report with the next page.
     gaps: Vec<Gap>,
     held: usize,
 }
@@ -132,11 +149,26 @@ impl Reader {
     /// # Errors
     /// `Compacted` if `at` is below [`Reader::history_floor`], and `FutureRevision`.
     pub fn past_state(&self, filter: PastFilter, at: i64) -> Result<PastState, RangeError> {
-        let (read, floor, thinned_to) = self.past(at)?;
-        let records = read.capture.records_of(&filter.range, 0, read.revision());
-        let (found, gaps) = Default::default();
-        let routine_to = self.sizes().routine_to;
-        Ok(PastState { read, filter, at, floor, thinned_to, routine_to, work: 0, records, found, gaps, held: 0 })
+        let (view, sizes, pin) = {
+            let inner = self.shared.inner.read();
+            (inner.capture(), inner.log.sizes(), self.shared.pin(&inner, inner.floor()))
+        };
+        let floor = self.check_past(at, &view, &sizes)?;
+        Ok(PastState {
+            reader: self.clone(),
+            scan: Some((view.records_of(&filter.range, 0, view.current), pin)),
+            view: Some(view),
+            was_paused: false,
+            filter,
+            at,
+            floor,
+            thinned_to: if at < sizes.thinned_to { sizes.thinned_to } else { 0 },
+            routine_to: sizes.routine_to,
+            work: 0,
+            found: BTreeMap::new(),
+            gaps: BTreeMap::new(),
+            held: 0,
+        })
     }
 
     /// Begins to read the changes of keys in revisions `from..=to`: call [`PastChanges::turn`] until it is done.
@@ -144,22 +176,7 @@ impl Reader {
     /// # Errors
     /// `Compacted` if `from` is below [`Reader::history_floor`], and `FutureRevision`.
     pub fn past_changes(&self, filter: PastFilter, from: i64, to: i64) -> Result<PastChanges, RangeError> {
-        let (read, _, thinned_to) = self.past(from)?;
-        let to = to.min(read.revision());
-        // A gap is detected from the versions around it, which may lie outside the requested revisions.
-        let (first, last) = if thinned_to > 0 { (0, to.max(thinned_to)) } else { (from, to) };
-        let records = read.capture.records_of(&filter.range, first, last);
-        let gaps = self.routine_gaps(&filter, from);
-        Ok(PastChanges {
-            read,
-            filter,
-            revisions: from..=to,
-            gaps,
-            thinned_to,
-            records,
-            last: BTreeMap::new(),
-            held: 0,
-        })
+        self.begin_changes(filter, from, to, false)
     }
 
     /// Like [`Reader::past_changes`], for deletions only. Only those of routine objects can be missing.
@@ -167,42 +184,53 @@ impl Reader {
     /// # Errors
     /// As for [`Reader::past_changes`].
     pub fn past_deletions(&self, filter: PastFilter, from: i64, to: i64) -> Result<PastChanges, RangeError> {
-        let (read, ..) = self.past(from)?;
-        let to = to.min(read.revision());
-        let records = read.capture.tombstones(&filter.range, from, to);
-        let gaps = self.routine_gaps(&filter, from);
-        Ok(PastChanges {
-            read,
+        self.begin_changes(filter, from, to, true)
+    }
+
+    fn begin_changes(
+        &self,
+        filter: PastFilter,
+        from: i64,
+        to: i64,
+        deletions_only: bool,
+    ) -> Result<PastChanges, RangeError> {
+        let (view, sizes) = self.view_and_sizes();
+        self.check_past(from, &view, &sizes)?;
+        let mut changes = PastChanges {
+            reader: self.clone(),
+            scan: None,
             filter,
-            revisions: from..=to,
-            gaps,
+            deletions_only,
+            revisions: from..=to.min(view.current),
+            scanned: Revision::new(from, 0),
+            returned: Revision::new(from, 0),
+            floor: sizes.history_floor,
             thinned_to: 0,
-            records,
+            routine_to: 0,
             last: BTreeMap::new(),
+            gaps: Vec::new(),
             held: 0,
-        })
+        };
+        changes.scan = Some(changes.continue_in(view, &sizes));
+        Ok(changes)
     }
 
-    /// The gaps in which the changes from revision `from` on may lack routine objects. Call it after taking the view.
-    fn routine_gaps(&self, filter: &PastFilter, from: i64) -> Vec<Gap> {
-        let routine_to = self.sizes().routine_to;
-        if from < routine_to { folder_gaps(&filter.range, routine_to, |_| false) } else { Vec::new() }
+    /// A view, and the bounds of its history. The view is taken first: records that are dropped later are still in it.
+    fn view_and_sizes(&self) -> (Capture, Sizes) {
+        let inner = self.shared.inner.read();
+        (inner.capture(), inner.log.sizes())
     }
 
-    /// Returns a view, the history floor, and the revision up to which versions are thinned out (0 if none are missing
-    /// from `at` on).
-    fn past(&self, at: i64) -> Result<(ReadTxn, i64, i64), RangeError> {
-        // Take the view before reading the history floor: records that are dropped later are still in the view.
-        let read = self.read();
-        let Sizes { history_floor, thinned_to, .. } = self.sizes();
-        let floor = self.known_from(history_floor.max(1));
+    /// Checks that a view has revision `at`, and returns its history floor.
+    fn check_past(&self, at: i64, view: &Capture, sizes: &Sizes) -> Result<i64, RangeError> {
+        let floor = self.known_from(sizes.history_floor.max(1));
         if at < floor {
             return Err(RangeError::Compacted);
         }
-        if at > read.revision() {
+        if at > view.current {
             return Err(RangeError::FutureRevision);
         }
-        Ok((read, floor, if at < thinned_to { thinned_to } else { 0 }))
+        Ok(floor)
     }
 }
 
@@ -215,8 +243,10 @@ impl PastState {
         self.work = 0;
         while self.work < TURN {
             self.work += 1;
-            let Some(record) = self.records.next() else {
+            let Some((records, _)) = &mut self.scan else { return Ok(true) };
+            let Some(record) = records.next() else {
                 self.resolve_remaining()?;
+                self.scan = None;
                 return Ok(true);
             };
             let Some(record) = record?.filter(|record| self.filter.matches(&record.key)) else { continue };
@@ -263,7 +293,8 @@ impl PastState {
                 // those of a deleted Event or disposable Pod.
                 key_state.alive = if next.tombstone && next.rev.main <= floor {
                     self.work += VALUE_COST;
-                    !is_routine(&self.read.payload(key_state.version.rev)?)
+                    let view = self.view.as_ref().expect("a scan is not paused");
+                    !is_routine(&payload(view, key_state.version.rev)?)
                 } else {
                     next.tombstone || key_state.version.precedes(Version::of(&next))
                 };
@@ -279,8 +310,8 @@ impl PastState {
     /// Checks the keys without a later record: each one either still exists, or was deleted so long ago that the deletion is
     /// gone.
     fn resolve_remaining(&mut self) -> Result<(), RangeError> {
-        let held = self.read.held()?;
-        let now = Revision::end_of(self.read.capture.current);
+        let view = self.view.as_ref().expect("a scan is not paused");
+        let (held, now) = (self.reader.shared.index_of(view.epoch)?, Revision::end_of(view.current));
         self.found.retain(|key, key_state| {
             key_state.alive
                 && (key_state.is_certain
@@ -295,15 +326,26 @@ impl PastState {
         Ok(())
     }
 
+    /// Releases the files of the store until the next value is read. Does nothing before the scan is done.
+    pub fn pause(&mut self) {
+        if self.scan.is_none() {
+            (self.view, self.was_paused) = (None, true);
+        }
+    }
+
     /// The next encoded `KeyValue`, in key order.
     ///
     /// # Errors
-    /// The store is damaged.
+    /// `Compacted` if the value has left the history during a pause; any other error means that the store is damaged.
     #[expect(clippy::should_implement_trait, reason = "results are only available after the scan")]
     pub fn next(&mut self) -> Option<Result<Bytes, RangeError>> {
         let (key, key_state) = self.found.pop_first()?;
         self.held -= key.len() + KEY_OVERHEAD;
-        Some(self.read.payload(key_state.version.rev))
+        let view = self.view.get_or_insert_with(|| self.reader.shared.inner.read().capture());
+        Some(match payload(view, key_state.version.rev) {
+            Err(RangeError::Lost(_)) if self.was_paused => Err(RangeError::Compacted),
+            payload => payload,
+        })
     }
 
     /// The next of the keys that existed with a value that was thinned out, in key order.
@@ -336,30 +378,91 @@ impl PastState {
     }
 }
 
+/// The encoded `KeyValue` of a record that was found in the view.
+fn payload(view: &Capture, rev: Revision) -> Result<Bytes, RangeError> {
+    view.read(rev, true)?.ok_or(RangeError::Lost(rev))
+}
+
 impl PastChanges {
     /// Processes the next records. Stops early once the changes exceed `bytes` bytes.
     ///
     /// # Errors
-    /// The store is damaged.
+    /// `Compacted` if the remaining changes have left the history during a pause; any other error means that the store is
+    /// damaged.
     pub fn turn(&mut self, bytes: usize, with_values: bool) -> Result<PastPage, RangeError> {
+        let (view, mut records) = match self.scan.take() {
+            Some(scan) => scan,
+            None => self.resume()?,
+        };
         let (mut page, mut size) = (PastPage { gaps: std::mem::take(&mut self.gaps), ..PastPage::default() }, 0);
         for _ in 0..TURN {
             if size > bytes {
                 break;
             }
-            let Some(record) = self.records.next() else { return Ok(PastPage { is_done: true, ..page }) };
-            let Some(record) = record?.filter(|record| self.filter.matches(&record.key)) else { continue };
-            if let Some(gap) = self.gap_before(&record) {
+            let Some(record) = records.next() else {
+                page.is_done = true;
+                break;
+            };
+            let Some(record) = record?.filter(|record| record.rev >= self.scanned) else { continue };
+            let is_new = record.rev >= self.returned;
+            self.scanned = Revision::new(record.rev.main, record.rev.sub + 1);
+            self.returned = self.returned.max(self.scanned);
+            if !self.filter.matches(&record.key) {
+                continue;
+            }
+            if let Some(gap) = self.gap_before(&record).filter(|_| is_new) {
                 size += gap.key.len();
                 page.gaps.push(gap);
             }
-            if self.revisions.contains(&record.rev.main) {
-                let payload = with_values.then(|| self.read.payload(record.rev)).transpose()?;
+            if is_new && self.revisions.contains(&record.rev.main) {
+                let payload = with_values.then(|| payload(&view, record.rev)).transpose()?;
                 size += payload.as_ref().map_or(record.key.len(), Bytes::len);
                 page.changes.push(PastChange { record, payload });
             }
         }
+        self.scan = Some((view, records));
         Ok(page)
+    }
+
+    /// Releases the files of the store until the next turn. Changes that are thinned out meanwhile are reported as gaps,
+    /// which may include changes that were returned. Those that are purged are left out, as in a new read.
+    pub fn pause(&mut self) {
+        self.scan = None;
+    }
+
+    /// The lowest main revision whose changes may not all have been returned.
+    pub fn position(&self) -> i64 {
+        self.returned.main
+    }
+
+    fn resume(&mut self) -> Result<(Capture, Steps), RangeError> {
+        let (view, sizes) = self.reader.view_and_sizes();
+        // The deletions at the floor may be gone too.
+        let has_expired = sizes.history_floor > self.floor && sizes.history_floor >= self.position();
+        if has_expired || view.current < *self.revisions.end() {
+            return Err(RangeError::Compacted);
+        }
+        Ok(self.continue_in(view, &sizes))
+    }
+
+    /// Prepares the rest of the scan in a view whose history has these bounds.
+    fn continue_in(&mut self, view: Capture, sizes: &Sizes) -> (Capture, Steps) {
+        let (keys, to) = (&self.filter.range, *self.revisions.end());
+        if sizes.routine_to > self.routine_to.max(self.position()) {
+            self.routine_to = sizes.routine_to;
+            self.gaps.extend(folder_gaps(keys, self.routine_to, |_| false));
+        }
+        if !self.deletions_only && sizes.thinned_to > self.thinned_to.max(self.position()) {
+            // A gap is detected from the versions around it, which may lie outside the requested revisions.
+            (self.thinned_to, self.scanned) = (sizes.thinned_to, Revision::default());
+            (self.last, self.held) = (BTreeMap::new(), 0);
+        }
+        let records = if self.deletions_only {
+            view.tombstones(keys, self.scanned.main, to)
+        } else {
+            view.records_of(keys, self.scanned.main, to.max(self.thinned_to))
+        };
+        (view, records)
     }
 
     /// The gap that ends at a record, if it hides changes in the requested revisions.

@@ -34,7 +34,8 @@ const FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
 /// The store at one moment as bbolt buckets, pinned. It can be passed to the writer of `dolmen_bolt` on any thread.
 ///
 /// Creating it is cheap; the first access to bucket `key` visits the whole index. Until then pruning is delayed, and the
-/// index is kept even if a snapshot replaces the store.
+/// index is kept even if a snapshot replaces the store. So call [`SnapshotSource::list_keys`] or
+/// [`SnapshotSource::omit_keys`] before anything that may wait without a limit.
 pub struct SnapshotSource {
     shared: Arc<Shared>,
     capture: Capture,
@@ -71,13 +72,34 @@ impl SnapshotSource {
         if let Some(kept) = self.kept.get() {
             return Ok(kept);
         }
+        let mut pin = self.pin.lock();
         let kept = match self.capture.compact {
+            Some(_) if pin.is_none() => return self.kept.get().ok_or_else(|| other(RangeError::Compacted)),
             Some(compact) => self.shared.kept(compact, compact, Some(compact), self.capture.epoch).map_err(other)?,
             None => Kept { slots: Vec::new(), any: true },
         };
         let kept = self.kept.get_or_init(|| kept);
-        self.pin.lock().take();
+        *pin = None;
         Ok(kept)
+    }
+
+    /// Visits the index now instead of at the first access to bucket `key`. Compactions are not delayed afterwards.
+    ///
+    /// # Errors
+    /// [`SnapshotSource::omit_keys`] was called before.
+    pub fn list_keys(&self) -> io::Result<()> {
+        self.kept().map(drop)
+    }
+
+    /// Stops delaying compactions, for a caller that needs only the tables and [`SnapshotSource::changes`]. Reading bucket
+    /// `key` may fail afterwards.
+    pub fn omit_keys(&self) {
+        *self.pin.lock() = None;
+    }
+
+    /// Whether this value keeps files that the store has replaced; see [`dolmen_revlog::Reader::has_replaced`].
+    pub fn keeps_replaced_files(&self) -> bool {
+        self.shared.inner.read().log.has_replaced(&self.capture.view)
     }
 
     /// The current main revision at that moment.

@@ -270,6 +270,18 @@ impl Reader {
         View { state, sealing_len, active_len }
     }
 
+    /// Whether a view keeps a segment that the log has replaced since. It then delays purges, and keeps space in use.
+    pub fn has_replaced(&self, view: &View) -> bool {
+        let now = self.published.state();
+        let is_current = |old: &Arc<Segment>| now.sealed_at(old.first()).is_some_and(|it| Arc::ptr_eq(it, old));
+        // A file keeps its id when it is sealed.
+        let exists = |old: &Arc<Active>| {
+            let growing = now.sealing.iter().chain([&now.active]).map(|growing| growing.id);
+            growing.chain(now.sealed.iter().map(|segment| segment.id)).any(|id| id == old.id)
+        };
+        !(view.state.sealed.iter().all(is_current) && view.state.sealing.iter().chain([&view.state.active]).all(exists))
+    }
+
     /// The amount of data in the store.
     pub fn sizes(&self) -> Sizes {
         self.published.sizes.get()

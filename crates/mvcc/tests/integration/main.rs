@@ -9,5 +9,6 @@ mod golden;
 mod inspect;
 mod install;
 mod model;
+mod paused;
 mod slices;
 mod thinning;

@@ -162,6 +162,38 @@ fn check(reader: &Reader, model: &Model, at: i64, to: i64) -> usize {
     gaps.len()
 }
 
+#[test]
+fn versions_that_are_thinned_out_during_a_pause_are_reported_as_gaps() {
+    for pages_before in [1, 20, 100] {
+        let mut world = World::new(1);
+        (0..1500).for_each(|n| world.change(&format!("busy{}", n % 3), Some(100)));
+        world.compact();
+        let (reader, to) = (world.store.reader(), world.store.revision());
+        let mut changes = reader.past_changes(all(), 2, to).expect("kept");
+        let (mut found, mut gaps) = (Vec::new(), Vec::new());
+        for turn in 1.. {
+            let page = changes.turn(500, true).expect("readable");
+            found.extend(page.changes.iter().map(|change| change.record.rev.main));
+            gaps.extend(page.gaps);
+            if page.is_done {
+                break;
+            }
+            changes.pause();
+            if turn == pages_before {
+                assert!(world.thin(to, 0, 10) > 0);
+            }
+        }
+        assert!(found.is_sorted_by(|a, b| a < b) && found.len() < 1500, "{found:?}");
+        for (key, changes) in &world.model {
+            assert!(gaps.iter().filter(|gap| gap.key == key).is_sorted_by(|a, b| a.before <= b.after), "{gaps:?}");
+            for (revision, _) in changes.iter().filter(|(revision, _)| !found.contains(revision)) {
+                let hides = |gap: &Gap| gap.key == key && gap.after < *revision && *revision < gap.before;
+                assert!(gaps.iter().any(hides), "{key:?} at {revision}: {gaps:?}");
+            }
+        }
+    }
+}
+
 fn check_some(world: &World, rng: &mut Rng) -> usize {
     let reader = world.store.reader();
     let (floor, current) = (reader.history_floor(), reader.revision());
