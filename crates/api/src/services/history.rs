@@ -3,7 +3,7 @@
 //! Reads walk the record headers of the log, which takes long in a large store: they run on helper threads, in short
 //! steps, and their results count as memory in flight. The user's current permissions apply to the past as well.
 
-use std::ops::ControlFlow;
+mod stream;
 
 use bytes::Bytes;
 use dolmen_auth::Access;
@@ -12,15 +12,16 @@ use dolmen_machine::authors::AuthorReader;
 use dolmen_mvcc::{Missed, PastChange, PastChanges, PastFilter, PastPage, PastState, RangeError};
 use dolmen_proto::dolmen::v1::{
     AnnounceRequest, AnnounceResponse, Author, Change, ChangesRequest, ChangesResponse, CoverageRequest,
-    CoverageResponse, Gap, HistoryCopy, Moment, PurgeRequest, PurgeResponse, QueryChangesRequest, QueryKeysRequest,
-    RangeAtRequest, RangeAtResponse,
+    CoverageResponse, Gap, HistoryCopy, Moment, Purge, PurgeRequest, PurgeResponse, QueryChangesRequest,
+    QueryKeysRequest, RangeAtRequest, RangeAtResponse,
 };
-use dolmen_proto::etcdserverpb::InternalPurgeRequest;
+use dolmen_proto::etcdserverpb::{InternalPurgeRequest, ResponseHeader};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_tls::date::rfc3339;
 use dolmen_types::KeyRange;
 use prost::Message;
 
+use self::stream::{PastRead, Step};
 use crate::codec::answer::{Answer, Answers};
 use crate::codec::decode::decode;
 use crate::codec::encode::Command;
@@ -145,18 +146,42 @@ async fn stream_keys(call: &Call, query: QueryKeysRequest, on_gap: Gaps, answers
         let text = format!("dolmen: the shadow has missed revision {at}; choose rev:{after} or rev:{before}");
         return Err(Status::owned(Code::OutOfRange, text));
     }
+    let purges = PurgeCheck::new(local, &keys);
     let state = local.node().reader().past_state(keys, at).map_err(|error| refused(local, error))?;
-    let (mut state, ()) = on_helper(local, state, |state| Ok(state.turn()?.then_some(()))).await?;
-    let mut header = Some(local.header(0));
-    let mut at = Some(moment(local, at));
-    loop {
-        let (rest, (gaps, kvs)) = on_helper(local, state, |state| page(state).map(Some)).await?;
-        state = rest;
-        let gaps = on_gap.pass(local, gaps)?;
-        answers.send(Answer::new(&RangeAtResponse { header: header.take(), at: at.take(), kvs, gaps })).await?;
-        if state.keys() + state.gaps() == 0 {
-            return Ok(());
+    let first = Some((local.header(0), moment(local, at)));
+    stream::send(call, KeyStream { state, at, first, on_gap, purges }, answers).await
+}
+
+/// The messages of [`stream_keys`].
+struct KeyStream {
+    state: PastState,
+    at: i64,
+    /// What only the first message has.
+    first: Option<(ResponseHeader, Moment)>,
+    on_gap: Gaps,
+    purges: PurgeCheck,
+}
+
+impl PastRead for KeyStream {
+    fn step(&mut self, local: &Local) -> Result<Step, Status> {
+        if !self.state.turn().map_err(|error| refused(local, error))? {
+            return Ok(Step { answer: None, is_last: false });
         }
+        let (gaps, kvs) = page(&mut self.state).map_err(|error| {
+            // A missing value fails the read in any case, so a purge matters only as its reason.
+            self.purges.check(local, self.at).err().unwrap_or_else(|| interrupted(local, error, self.at))
+        })?;
+        let (gaps, (header, at)) = (self.on_gap.pass(local, gaps)?, self.first.take().unzip());
+        let answer = Some(Answer::new(&RangeAtResponse { header, at, kvs, gaps }));
+        Ok(Step { answer, is_last: self.state.keys() + self.state.gaps() == 0 })
+    }
+
+    fn pause(&mut self) {
+        self.state.pause();
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.state.held_bytes()
     }
 }
 
@@ -183,6 +208,7 @@ async fn stream_changes(
 ) -> Result<(), Status> {
     let (local, request): (_, ChangesRequest) = (&*call.local, query.changes.unwrap_or_default());
     let keys = admit(call, request.key, request.range_end, query.key_contains).await?;
+    let authors_hidden = call.is_root().await.is_err();
     let reader = local.node().reader();
     let from = match request.from.unwrap_or_default() {
         // A start time before the history selects the whole history.
@@ -194,36 +220,93 @@ async fn stream_changes(
         Moment { revision, .. } => revision,
     };
     let to = revision_of(local, request.to.unwrap_or_default())?.unwrap_or(i64::MAX);
+    let purges = PurgeCheck::new(local, &keys);
     let changes =
         if query.deletions_only { reader.past_deletions(keys, from, to) } else { reader.past_changes(keys, from, to) };
-    let mut changes = changes.map_err(|error| refused(local, error))?;
-    let mut header = Some(local.header(0));
-    let authors_hidden = call.is_root().await.is_err();
-    let known = (!authors_hidden).then(|| local.node().authors().clone());
-    // One step of the scan may find nothing if changes are rare in a large store. Send a page as soon as a step finds
-    // something.
-    let turn = move |changes: &mut PastChanges| {
-        let page = changes.turn(PAGE, !request.keys_only)?;
-        let mut reader = known.clone().map(AuthorReader::new);
-        let authors: Vec<_> = page.changes.iter().map(|it| reader.as_mut()?.author_of(it.record.rev.main)).collect();
-        Ok((page.is_done || !page.changes.is_empty() || !page.gaps.is_empty()).then_some((page, authors)))
-    };
-    loop {
-        let (rest, (PastPage { changes: found, gaps, is_done }, authors)) =
-            on_helper(local, changes, turn.clone()).await?;
-        changes = rest;
-        let gaps = on_gap.pass(local, gaps)?;
-        if !found.is_empty() || !gaps.is_empty() || header.is_some() {
-            let changes = found.into_iter().zip(authors).map(|(found, author)| change(local, found, author));
-            let changes = changes.collect::<Result<Vec<_>, _>>().map_err(|error| refused(local, error))?;
-            answers
-                .send(Answer::new(&ChangesResponse { header: header.take(), changes, gaps, authors_hidden }))
-                .await?;
+    let changes = changes.map_err(|error| refused(local, error))?;
+    let (header, with_values) = (Some(local.header(0)), !request.keys_only);
+    let read = ChangeStream { changes, header, with_values, authors_hidden, on_gap, purges, is_paused: false };
+    stream::send(call, read, answers).await
+}
+
+/// The messages of [`stream_changes`].
+struct ChangeStream {
+    changes: PastChanges,
+    /// Only the first message has one.
+    header: Option<ResponseHeader>,
+    with_values: bool,
+    authors_hidden: bool,
+    on_gap: Gaps,
+    purges: PurgeCheck,
+    is_paused: bool,
+}
+
+impl PastRead for ChangeStream {
+    fn step(&mut self, local: &Local) -> Result<Step, Status> {
+        let position = self.changes.position();
+        let page = self.changes.turn(PAGE, self.with_values);
+        // Checked after the turn has taken a new view, because a purge is listed before it removes anything.
+        if std::mem::take(&mut self.is_paused) {
+            self.purges.check(local, position)?;
         }
-        if is_done {
-            return Ok(());
+        let PastPage { changes, gaps, is_done } = page.map_err(|error| interrupted(local, error, position))?;
+        // One step may find nothing if changes are rare in a large store. A message is sent as soon as one finds something.
+        if changes.is_empty() && gaps.is_empty() && !(is_done && self.header.is_some()) {
+            return Ok(Step { answer: None, is_last: is_done });
         }
+        let (gaps, authors_hidden) = (self.on_gap.pass(local, gaps)?, self.authors_hidden);
+        let mut authors = (!authors_hidden).then(|| AuthorReader::new(local.node().authors().clone()));
+        let changes = changes.into_iter().map(|found| {
+            let author = authors.as_mut().and_then(|authors| authors.author_of(found.record.rev.main));
+            change(local, found, author)
+        });
+        let changes = changes.collect::<Result<Vec<_>, _>>().map_err(|error| refused(local, error))?;
+        let answer = Answer::new(&ChangesResponse { header: self.header.take(), changes, gaps, authors_hidden });
+        Ok(Step { answer: Some(answer), is_last: is_done })
     }
+
+    fn pause(&mut self) {
+        self.changes.pause();
+        self.is_paused = true;
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.changes.held_bytes()
+    }
+}
+
+/// Detects purges that remove records from under a paused read. Its client could otherwise get a put without the
+/// deletion that followed it.
+struct PurgeCheck {
+    keys: KeyRange,
+    /// The purges of these keys that were done when the read began.
+    done: Vec<Purge>,
+}
+
+impl PurgeCheck {
+    /// Call it before the read takes its first view.
+    fn new(local: &Local, filter: &PastFilter) -> Self {
+        let done = purges_of(local, &filter.range).filter(|purge| purge.done).collect();
+        Self { keys: filter.range.clone(), done }
+    }
+
+    /// Fails if another purge may have removed records that are needed from `revision` on.
+    fn check(&self, local: &Local, revision: i64) -> Result<(), Status> {
+        let is_known = |purge: &Purge| self.done.contains(&Purge { done: true, ..purge.clone() });
+        if purges_of(local, &self.keys).any(|purge| purge.revision >= revision && !is_known(&purge)) {
+            let text = "dolmen: the history of some of these keys was purged while it was being read; read it again";
+            return Err(Status::new(Code::OutOfRange, text));
+        }
+        Ok(())
+    }
+}
+
+/// The purges that cover any of these keys.
+fn purges_of(local: &Local, keys: &KeyRange) -> impl Iterator<Item = Purge> {
+    local.node().purges().list().into_iter().filter(|purge| {
+        let purged = KeyRange::parse(purge.key.clone(), purge.range_end.clone());
+        keys.contains(purged.start()) || purged.contains(keys.start())
+    })
 }
 
 /// Makes every member purge the compacted history of a range of keys. The request is a log entry, so absent members
@@ -350,51 +433,15 @@ fn refused(local: &Local, error: RangeError) -> Status {
     }
 }
 
-/// Runs `turn` on `work` on a disk thread until it has a result; returns `work` and the result.
-async fn on_helper<W: Held + Send + 'static, T: Send + 'static>(
-    local: &Local,
-    work: W,
-    mut turn: impl FnMut(&mut W) -> Result<Option<T>, RangeError> + Send + 'static,
-) -> Result<(W, T), Status> {
-    let mut work = Some(work);
-    let mut hold = local.server.budget.hold();
-    let turns = move || {
-        let Some(at_work) = &mut work else { return ControlFlow::Break(Err(Failed::Refused(status::STOPPED))) };
-        match turn(at_work) {
-            Err(error) => ControlFlow::Break(Err(Failed::Read(error))),
-            Ok(result) => match (hold.set(at_work.held_bytes()), result) {
-                (Err(status), _) => ControlFlow::Break(Err(Failed::Refused(status))),
-                (Ok(()), None) => ControlFlow::Continue(()),
-                (Ok(()), Some(result)) => ControlFlow::Break(Ok((work.take(), result))),
-            },
-        }
-    };
-    match local.server.helpers.on_disk(turns).await? {
-        Ok((Some(work), result)) => Ok((work, result)),
-        Ok((None, _)) => Err(status::STOPPED),
-        Err(Failed::Refused(status)) => Err(status),
-        Err(Failed::Read(error)) => Err(refused(local, error)),
+/// The status for a read that has begun, and fails at `revision`.
+fn interrupted(local: &Local, error: RangeError, revision: i64) -> Status {
+    if !matches!(error, RangeError::Compacted) {
+        return local.read_failed(error);
     }
-}
-
-enum Failed {
-    Read(RangeError),
-    Refused(Status),
-}
-
-/// The memory held by a time-sliced read.
-trait Held {
-    fn held_bytes(&self) -> usize;
-}
-
-impl Held for PastState {
-    fn held_bytes(&self) -> usize {
-        PastState::held_bytes(self)
-    }
-}
-
-impl Held for PastChanges {
-    fn held_bytes(&self) -> usize {
-        PastChanges::held_bytes(self)
-    }
+    let text = format!(
+        "dolmen: revision {revision} is no longer complete: it has left the history while the response was being read. \
+         The history of this member is now complete from revision {}",
+        local.node().reader().complete_floor()
+    );
+    Status::owned(Code::OutOfRange, text)
 }

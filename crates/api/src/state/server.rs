@@ -83,7 +83,8 @@ pub struct Config {
     pub keepalive_timeout: Duration,
     /// How long open requests may continue after the server has been asked to stop.
     pub drain_timeout: Duration,
-    /// How long a client may leave its responses unread while others are refused for lack of memory.
+    /// How long a client may leave its responses unread while others are refused for lack of memory. Also how long a
+    /// stream of the history keeps one view of the store.
     pub stall_timeout: Duration,
     /// The command line that `/debug/vars` shows to everyone, so without secrets.
     pub command_line: Vec<String>,

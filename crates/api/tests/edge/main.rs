@@ -12,6 +12,7 @@ mod http;
 mod inspect;
 mod kv;
 mod line;
+mod slow_readers;
 mod sockets;
 mod streams;
 mod users;

@@ -74,6 +74,11 @@ impl TestMember {
     }
 
     pub fn with(config: Config, mode: Mode) -> Self {
+        Self::with_history(config, mode, 0)
+    }
+
+    /// Keeps up to `history_bytes` of compacted revisions.
+    pub fn with_history(config: Config, mode: Mode, history_bytes: u64) -> Self {
         // A test's clients end with the test, on the same thread, so there is no need to wait for them.
         let config = Config { drain_timeout: Duration::from_millis(100), ..config };
         let disk = Arc::new(SimDisk::new(1));
@@ -83,7 +88,7 @@ impl TestMember {
             layout: Layout::new(Path::new("/data"), None),
             bootstrap: Bootstrap::New { members: vec![member] },
             machine: dolmen_machine::Config {
-                log: dolmen_revlog::Options { segment_bytes: 1 << 20, ..Default::default() },
+                log: dolmen_revlog::Options { segment_bytes: 1 << 20, history_bytes, ..Default::default() },
                 ..Default::default()
             },
             wal: dolmen_wal::WalOptions { segment_bytes: 1 << 20 },
