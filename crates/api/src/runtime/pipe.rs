@@ -2,17 +2,20 @@
 //!
 //! The sender waits while the pipe is full, so it runs at the client's speed. If a client stops reading, its call stops
 //! as well (the body of a stream is not polled while its window is closed), so the sender enforces the time limit: when
-//! it could not add anything for [`STALL_TIMEOUT`], it gives up, which ends its thread and releases the view that it reads.
+//! it could not add anything for [`STALL_TIMEOUT`], it gives up as soon as its waiting delays others. That ends its thread
+//! and releases the view that it reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// How long a client may read nothing at all.
+/// How long a client may read nothing at all, even if that delays others.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a sender checks whether it delays others, after that time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct State<T> {
     pieces: VecDeque<T>,
@@ -59,13 +62,16 @@ impl<T> Sender<T> {
     /// Adds a piece; blocks until there is room.
     ///
     /// # Errors
-    /// The call has ended, or took nothing for [`STALL_TIMEOUT`].
-    pub fn put(&self, piece: T) -> Result<(), Closed> {
-        let mut state = self.0.state.lock();
+    /// The call has ended; or it took nothing for [`STALL_TIMEOUT`], and `delays_others` is true.
+    pub fn put(&self, piece: T, delays_others: &dyn Fn() -> bool) -> Result<(), Closed> {
+        let (mut state, mut timeout) = (self.0.state.lock(), self.0.stalled);
         while state.pieces.len() >= self.0.capacity && !state.abandoned {
             let left = state.pieces.len();
-            if self.0.not_full.wait_for(&mut state, self.0.stalled).timed_out() && state.pieces.len() == left {
-                return Err(Closed::Stalled);
+            if self.0.not_full.wait_for(&mut state, timeout).timed_out() && state.pieces.len() == left {
+                if MutexGuard::unlocked(&mut state, delays_others) {
+                    return Err(Closed::Stalled);
+                }
+                timeout = timeout.min(CHECK_INTERVAL);
             }
         }
         if state.abandoned {
@@ -137,7 +143,7 @@ mod tests {
     #[tokio::test]
     async fn pieces_come_in_order_and_then_the_end() {
         let (sender, mut receiver) = pipe(2);
-        let thread = std::thread::spawn(move || (0..1000).try_for_each(|n| sender.put(n)));
+        let thread = std::thread::spawn(move || (0..1000).try_for_each(|n| sender.put(n, &|| true)));
         for n in 0..1000 {
             assert_eq!(receiver.take().await, Some(n));
         }
@@ -148,9 +154,19 @@ mod tests {
     #[test]
     fn the_sender_fails_if_the_receiver_stalls_or_is_dropped() {
         let (sender, receiver) = with_limit(2, Duration::from_millis(10));
-        assert_eq!((sender.put(1), sender.put(2)), (Ok(()), Ok(())));
-        assert_eq!(sender.put(3), Err(Closed::Stalled));
+        let put = |piece| sender.put(piece, &|| true);
+        assert_eq!((put(1), put(2)), (Ok(()), Ok(())));
+        assert_eq!(put(3), Err(Closed::Stalled));
         drop(receiver);
-        assert_eq!(sender.put(3), Err(Closed::Gone));
+        assert_eq!(put(3), Err(Closed::Gone));
+    }
+
+    #[test]
+    fn the_sender_waits_for_a_stalled_receiver_until_that_delays_others() {
+        let (sender, _receiver) = with_limit(1, Duration::from_millis(1));
+        let checks = std::cell::Cell::new(0);
+        let delays_others = || checks.replace(checks.get() + 1) == 5;
+        assert_eq!((sender.put(1, &delays_others), sender.put(2, &delays_others)), (Ok(()), Err(Closed::Stalled)));
+        assert_eq!(checks.get(), 6);
     }
 }

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use bytes::Bytes;
 use dolmen_bolt::{BoltWriter, PagePlan, Pieces, Sha256, Source};
 use dolmen_grpc::within;
-use dolmen_mvcc::RangeError;
+use dolmen_mvcc::{RangeError, SnapshotSource};
 use dolmen_node::metrics::nanos;
 use dolmen_node::{Reply, Request};
 use dolmen_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -24,7 +24,7 @@ use crate::codec::decode::decode;
 use crate::request::call::Call;
 use crate::request::propose::replicate;
 use crate::request::space::quota;
-use crate::runtime::pipe::{Sender, pipe};
+use crate::runtime::pipe::{Closed, pipe};
 use crate::services::conditions;
 use crate::state::server::{Local, refusal};
 use crate::status::{self, Code, Status};
@@ -157,7 +157,7 @@ fn source_failed(local: &Local, error: &(dyn Error + 'static)) -> Status {
 }
 
 /// A pinned view of the whole store.
-async fn snapshot_source(local: &Local) -> Result<Box<dyn Source + Send>, Status> {
+async fn snapshot_source(local: &Local) -> Result<Box<SnapshotSource>, Status> {
     match local.mailbox.call(local.node(), Request::Snapshot).await {
         Reply::Snapshot(source) => Ok(source),
         other => Err(refusal(other)),
@@ -195,7 +195,8 @@ pub async fn hash_at(local: &Local, revision: i64) -> Result<Result<HashKvRespon
 
 /// Streams the store as a bbolt file, followed by its SHA-256. Each snapshot is produced by its own thread, a few
 /// messages ahead of the connection, because it waits for the client. At most [`MAX_SNAPSHOTS`] run at a time; further
-/// calls wait until one ends. A snapshot ends if its client stops reading.
+/// calls wait until one ends. If a client stops reading, its snapshot ends once it keeps replaced files of the store, or
+/// leaves no room for another snapshot.
 ///
 /// # Errors
 /// The store cannot be read; the client stopped reading.
@@ -211,7 +212,8 @@ pub async fn snapshot(call: &Call, message: Bytes, answers: &Answers) -> Result<
     let transport = call.transport.clone();
     let chunk = if call.transport.is_json { GATEWAY_SNAPSHOT_CHUNK } else { SNAPSHOT_CHUNK };
     let writing = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
-        let result = write_snapshot(&*source, &output, version, chunk);
+        let delays_others = || source.keeps_replaced_files() || permit.semaphore().available_permits() == 0;
+        let result = write_snapshot(&*source, &|answer| output.put(answer, &delays_others), version, chunk);
         if let Err(error) = &result
             && !output.is_abandoned()
         {
@@ -240,12 +242,12 @@ pub async fn snapshot(call: &Call, message: Bytes, answers: &Answers) -> Result<
 
 fn write_snapshot(
     source: &(dyn Source + Send),
-    sender: &Sender<Answer>,
+    put: &dyn Fn(Answer) -> Result<(), Closed>,
     version: String,
     chunk: usize,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let plan = PagePlan::new(source)?;
-    let mut messages = Messages { sender, version, remaining: plan.file_len(), hash: Sha256::default() };
+    let mut messages = Messages { put, version, remaining: plan.file_len(), hash: Sha256::default() };
     BoltWriter::new(Pieces::new(chunk, |piece| messages.file(piece))).write(&plan, source)?.flush()?;
     let digest = Bytes::copy_from_slice(&messages.hash.clone().finalize());
     Ok(messages.send(digest)?)
@@ -253,7 +255,7 @@ fn write_snapshot(
 
 /// Converts the content of the file to messages.
 struct Messages<'a> {
-    sender: &'a Sender<Answer>,
+    put: &'a dyn Fn(Answer) -> Result<(), Closed>,
     version: String,
     /// Number of bytes of the file that have not been sent.
     remaining: u64,
@@ -271,7 +273,7 @@ impl Messages<'_> {
     fn send(&mut self, blob: Bytes) -> io::Result<()> {
         let message =
             SnapshotResponse { header: None, remaining_bytes: self.remaining, blob, version: self.version.clone() };
-        self.sender.put(Answer::new(&message)).map_err(io::Error::other)
+        (self.put)(Answer::new(&message)).map_err(io::Error::other)
     }
 }
 
@@ -290,7 +292,8 @@ mod tests {
             (0..2000u32).map(|n| (Bytes::from(format!("key{n:05}")), Bytes::from(vec![n as u8; 100]))).collect();
         let source: MemorySource = BTreeMap::from([(Bytes::from_static(b"key"), pairs)]);
         let (sender, mut pieces) = pipe(1000);
-        write_snapshot(&source, &sender, "3.7.0".into(), GATEWAY_SNAPSHOT_CHUNK).unwrap();
+        write_snapshot(&source, &|answer| sender.put(answer, &|| true), "3.7.0".into(), GATEWAY_SNAPSHOT_CHUNK)
+            .unwrap();
         drop(sender);
         let mut messages = Vec::new();
         while let Some(piece) = pieces.take().await {
