@@ -1,10 +1,13 @@
 //! Background work: compaction, watchers that are behind, and the store's jobs.
 
+mod steady_clock;
+
 use dolmen_env::Mono;
 use dolmen_revlog::Hint;
 use dolmen_types::error_chain;
 use dolmen_watch::Scanned;
 
+use self::steady_clock::SteadyClock;
 use super::Node;
 
 /// Number of keys and revisions that are pruned at a time, which takes a fraction of a millisecond, and the time
@@ -43,6 +46,7 @@ pub(super) struct Upkeep {
     /// Since when the log has been writing without a pause.
     log_busy_since: Option<Mono>,
     clock: StableClock,
+    own_clock: SteadyClock,
 }
 
 /// A time of day that has been stable for a while, so that a clock that was wrong for a moment has no effect.
@@ -134,9 +138,10 @@ impl Node {
     /// Forgets records that were superseded too long ago, according to both the log's clock, which is that of the proposing
     /// members, and this member's own. Either may be wrong by days for a moment.
     pub(super) fn forget_history(&mut self) {
-        let stable_nanos =
-            self.machine.history_keep_millis().saturating_mul(10_000).clamp(STABLE_CLOCK_NANOS.0, STABLE_CLOCK_NANOS.1);
-        let time = self.machine.log_time().min(self.cx.unix_millis);
+        let keep_millis = self.machine.history_keep_millis();
+        let stable_nanos = keep_millis.saturating_mul(10_000).clamp(STABLE_CLOCK_NANOS.0, STABLE_CLOCK_NANOS.1);
+        let own_time = self.upkeep.own_clock.time(self.cx.now, self.cx.unix_millis, keep_millis);
+        let time = self.machine.log_time().min(own_time);
         if let Some(time) = self.upkeep.clock.take(self.cx.now, time, stable_nanos) {
             self.machine.forget_history(time);
         }

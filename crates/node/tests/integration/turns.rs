@@ -3,6 +3,7 @@
 use crate::common;
 mod damage;
 mod entries;
+mod history;
 mod leading;
 mod leases;
 mod members;
