@@ -1,5 +1,5 @@
-//! Writes `docs/internals/twin.md`, and its summary `docs/reference/availability.md`. Cells that were not selected keep
-//! their rows.
+//! Writes `docs/internals/twin.md`, and its summary at the top of `docs/reference/availability.md`. Cells that were not
+//! selected keep their rows.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,6 +12,10 @@ use crate::run::{self, Result};
 
 pub const HEADER: &str = "| cell | pause after fault, s | pause after event, s | failed calls, % | short lease, s \
     | long lease, s | lost leases | failed probes, % | watch lag, s | lock pause, s | event, s | result |";
+
+const AVAILABILITY: &str = "docs/reference/availability.md";
+/// From this heading on, that page is not generated.
+const GUARDS: &str = "\n## Guards\n";
 
 pub fn row(outcome: &Outcome) -> String {
     let lifetime = |seconds: f64| if seconds < END { format!("{seconds:.0}") } else { "-".to_owned() };
@@ -61,7 +65,8 @@ pub fn update<'a>(tried: &[Cell], outcomes: impl Iterator<Item = &'a Outcome>, e
         worse = count("| **worse"),
         exceptions = exceptions.collect::<Vec<_>>().join("\n"),
     );
-    run::write(&run::root().join("docs/reference/availability.md"), &summary)?;
+    let availability = run::root().join(AVAILABILITY);
+    run::write(&availability, &with_summary(&run::read(&availability)?, &summary)?)?;
     let page = format!(
         include_str!("page.txt"),
         cores = std::thread::available_parallelism().map_err(|error| error.to_string())?,
@@ -88,6 +93,12 @@ pub fn update<'a>(tried: &[Cell], outcomes: impl Iterator<Item = &'a Outcome>, e
         rows = rows.join("\n"),
     );
     run::write(&path, &page)
+}
+
+/// Replaces the generated part of the page about availability.
+fn with_summary(page: &str, summary: &str) -> Result<String> {
+    let (_, guards) = page.split_once(GUARDS).ok_or_else(|| format!("{AVAILABILITY} lacks {:?}", GUARDS.trim()))?;
+    Ok(format!("{summary}{GUARDS}{guards}"))
 }
 
 fn empty_row(cell: &Cell) -> String {
@@ -118,5 +129,14 @@ mod tests {
         let mut rows = merge(&["| down/leader/burst | new |".to_owned()], old);
         rows.retain(|row| !row.ends_with("not run |"));
         assert_eq!(rows, ["| paused/leader/burst | old |", "| down/leader/burst | new |"]);
+    }
+
+    #[test]
+    fn a_new_summary_keeps_the_list_of_guards() {
+        let page = run::read(&run::root().join(AVAILABILITY)).expect("the page");
+        let new = with_summary(&page, "# New\n").expect("it has the heading");
+        let guards = new.strip_prefix("# New\n").expect("the summary comes first");
+        assert!(guards.starts_with(GUARDS) && page.ends_with(guards));
+        assert!(with_summary("# Old\n", "# New\n").is_err());
     }
 }
