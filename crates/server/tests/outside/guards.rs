@@ -6,6 +6,8 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
+use dolmen_harness::member::post;
+
 use crate::backups::{initial_cluster, tool};
 use crate::server::{Port, Server, Start, wait_for};
 use crate::timelines::{Cluster, stop};
@@ -97,10 +99,11 @@ fn a_member_with_http_urls_reaches_a_leader_that_has_moved_to_https() {
     cluster.ctl(0, &["member", "update", "m1", "--peer-urls", &url(cluster.ports[1][3])]).expect("updated");
     let both = [0, 1].map(|n| url(cluster.ports[n][0])).join(",");
     wait_for("m1 to lead", || tool(&["ctl", "--endpoints", &both, "move-leader", "m1"]).status.success().then_some(()));
-    let granted = wait_for("a lease", || cluster.ctl(0, &["lease", "grant", "600"]).ok());
-    let lease = granted.split(' ').nth(1).expect("lease ID granted");
+    let follower = cluster.ports[0][0].address.to_string();
+    let ask = |path, body| post(&follower, path, body).filter(|answer| answer.contains("\"TTL\""));
+    wait_for("a lease", || ask("/v3/lease/grant", r#"{"TTL":600,"ID":7}"#));
     // Only the leader knows the remaining time.
-    wait_for("the leader's answer", || cluster.ctl(0, &["lease", "timetolive", lease]).ok());
+    wait_for("the leader's answer", || ask("/v3/lease/timetolive", r#"{"ID":7}"#));
 }
 
 /// Forwards connections to `target`, each after a delay that exceeds the first time limit of a first start.
