@@ -83,7 +83,7 @@ pub enum Action {
 struct Fence {
     majority: Vec<MemberId>,
     /// Whether more than the hash of its keys has differed. Only that one is computed anew from the data, so that its
-    /// agreement proves the data right.
+    /// agreement proves the current keys right.
     is_final: bool,
 }
 
@@ -123,17 +123,14 @@ impl Monitor {
         let points = Points { voters: &voters, own: &own, theirs };
 
         let of_voters: Vec<_> = theirs.iter().filter(|(id, _)| voters.others.contains(id)).cloned().collect();
-        let with_voters = Points { theirs: &of_voters, ..points }.outcomes();
-        let with_voters: Vec<&Outcome> = with_voters.iter().map(|(_, outcome)| outcome).collect();
-        actions.push(Action::WithholdSnapshots(self.guard.withholds(&voters, &with_voters)));
+        actions.push(Action::WithholdSnapshots(self.withholds(&Points { theirs: &of_voters, ..points })));
         actions.extend(points.should_hide().filter(|hides| *hides != node.hides_chain()).map(Action::HideChain));
 
         // An outvoted member may have been elected since.
         let elected = self.fence.as_ref().filter(|_| node.status().is_leader());
         actions.extend(elected.map(|_| Action::HandOver(voters.others.clone())));
 
-        let members = node.members();
-        self.findings.forget_removed(|id| members.members.contains_key(id));
+        self.findings.forget_stale(|subject, id| points.can_compare(subject, id));
         for (subject, outcome) in points.outcomes() {
             actions.extend(self.note(subject, outcome));
         }
@@ -141,10 +138,21 @@ impl Monitor {
         if node.agreement() == Agreement::Split && !self.findings.doubt_own() {
             actions.push(Action::SetAgreement(Agreement::Agrees));
         }
-        if points.should_reset() && !self.findings.differ() && self.fence.is_none() {
+        // A joiner that has not yet applied its own addition has asked nobody.
+        let is_member = node.members().members.contains_key(&node.status().member_id);
+        if is_member && points.should_reset() && !self.findings.differ() && self.fence.is_none() {
             actions.push(Action::ResetChain);
         }
         actions
+    }
+
+    /// Takes the reports of the other voters, and returns whether to withhold snapshots.
+    fn withholds(&mut self, points: &Points<'_>) -> bool {
+        if let Some(members) = points.suspected_by() {
+            self.guard.suspected_by = members;
+        }
+        let outcomes = points.outcomes();
+        self.guard.withholds(points.voters, &outcomes.iter().map(|(_, outcome)| outcome).collect::<Vec<_>>())
     }
 
     fn compare_keys(&mut self, KeysOutcome { outcome, is_confirmed }: KeysOutcome) -> Vec<Action> {
@@ -182,7 +190,7 @@ impl Monitor {
     fn explain_withheld(&mut self, denied: Vec<MemberId>) -> Option<Action> {
         let doubt = match &self.fence {
             Some(fence) => Doubt::DiffersFrom(fence.majority.clone()),
-            None if self.has_asked => Doubt::DiffersFrom(self.guard.disputed_by.clone()),
+            None if self.has_asked => self.guard.doubt(),
             None => Doubt::NotCompared,
         };
         let withheld = (!denied.is_empty()).then_some((denied, doubt));

@@ -134,7 +134,7 @@ impl Comparison {
         let (voters, mut votes) = (Voters::of(node), comparable(&own, &theirs));
         let is_unclear = votes.iter().any(|(_, hash)| *hash != own.hash) && !has_keys(node, own.hash_revision);
         // At the revision of a compaction, members answer with the hash that it has stored, which cannot be compared.
-        let is_stuck = self.differed && own.hash_revision == own.compact_revision && votes.len() < theirs.len();
+        let is_stuck = own.hash_revision == own.compact_revision && votes.len() < theirs.len();
         if (is_unclear || is_stuck) && !round.is_repeated {
             round.is_repeated = true;
             return Action::AskEtcd { revision: own.compact_revision.max(0), work: round.work };

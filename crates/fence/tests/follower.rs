@@ -27,6 +27,8 @@ struct Follower {
     last: (u64, u64),
     /// If the others run etcd: the compact revision of their hashes at this member's compact revision.
     etcd: Option<i64>,
+    /// Whether the others answer at the compact revision with the hash that their first compaction has stored.
+    have_stored_hashes: bool,
 }
 
 impl Follower {
@@ -35,7 +37,7 @@ impl Follower {
         let config = common::config(1, FOUNDERS);
         let started = dolmen_node::start(Arc::new(SimDisk::new(1)), &options, config, Mono(0)).unwrap();
         let handle = Handle::new(started.node.shared().clone(), || Mono(0));
-        let mut follower = Self { started, handle, last: (FOUNDERS, 1), etcd: None };
+        let mut follower = Self { started, handle, last: (FOUNDERS, 1), etcd: None, have_stored_hashes: false };
         follower.apply(Vec::new());
         follower
     }
@@ -49,6 +51,11 @@ impl Follower {
     fn empty_and_compact(&mut self) {
         let delete_range = Some(DeleteRangeRequest { key: "k".into(), ..DeleteRangeRequest::default() });
         self.apply(InternalRaftRequest { delete_range, ..InternalRaftRequest::default() }.encode_to_vec());
+        self.compact();
+    }
+
+    /// Compacts at the newest revision.
+    fn compact(&mut self) {
         let compaction = Some(CompactionRequest { revision: self.handle.reader().revision(), physical: false });
         self.apply(InternalRaftRequest { compaction, ..InternalRaftRequest::default() }.encode_to_vec());
     }
@@ -91,7 +98,11 @@ impl Follower {
                     asked.push(revision);
                     assert!(asked.len() < 10, "the round does not end");
                     let own = hash_at(revision);
-                    let answer = Answer::Hash(HashKv { hash: own.hash.wrapping_add(difference), ..own });
+                    let mut theirs = HashKv { hash: own.hash.wrapping_add(difference), ..own };
+                    if self.have_stored_hashes && revision == own.compact_revision {
+                        theirs.compact_revision = -1;
+                    }
+                    let answer = Answer::Hash(theirs);
                     Input::Answers([2, 3].map(|id| (common::id_of(id), answer)).into())
                 }
                 Action::AskEtcd { revision, .. } => {
@@ -136,6 +147,15 @@ fn etcds_hash_of_a_store_without_keys_counts_only_when_its_compaction_has_finish
     follower.etcd = Some(3);
     follower.put();
     assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![4], outvoted));
+}
+
+#[test]
+fn a_store_that_is_compacted_at_its_newest_revision_is_compared() {
+    let mut follower = Follower { have_stored_hashes: true, ..Follower::new() };
+    follower.put();
+    follower.compact();
+    let outvoted = Some(Outcome::Outvoted([2, 3].map(common::id_of).into()));
+    assert_eq!(follower.round(&mut Comparison::default(), HOUR, 1), (vec![2, 0], outvoted));
 }
 
 #[test]

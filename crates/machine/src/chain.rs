@@ -21,6 +21,11 @@ pub struct Chain {
 }
 
 impl Chain {
+    /// The chain that begins after an index, and has no entries yet.
+    pub(crate) fn after(from: Index) -> Self {
+        Self { from, value: 0 }
+    }
+
     /// The request after which the chain begins again on all members.
     pub fn reset_request() -> InternalRaftRequest {
         InternalRaftRequest {
@@ -62,7 +67,7 @@ impl Machine {
 
     /// Begins the chain again after the last applied entry.
     pub(crate) fn reset_chain(&mut self) {
-        self.chain = Chain { from: self.applied, value: 0 };
+        self.chain = Chain::after(self.applied);
         self.table_hash = None;
         self.ops.push(crate::authors::chain_row(self.applied));
     }

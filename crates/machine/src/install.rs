@@ -145,9 +145,10 @@ impl Machine {
         self.membership.to_v2_store_json(self.applied).into()
     }
 
-    /// The running hash for the snapshot of [`Machine::snapshot_source`].
+    /// The running hash for the snapshot of [`Machine::snapshot_source`]. One that covers the founding entries is not
+    /// passed on, because a receiver of an earlier release would judge other members by it.
     pub fn snapshot_chain(&self) -> SnapshotChain {
-        let Chain { from, value } = self.chain;
+        let Chain { from, value } = if self.table_hash.is_some() { Chain::after(self.applied) } else { self.chain };
         SnapshotChain { index: self.applied.get(), term: self.applied_term.get(), from: from.get(), value }
     }
 

@@ -32,11 +32,11 @@ impl Findings {
         must_act.then_some(outcome)
     }
 
-    /// Forgets the differences from members that have all been removed, since no comparison will replace them.
-    pub(super) fn forget_removed(&mut self, is_member: impl Fn(&MemberId) -> bool) {
-        for finding in &mut self.0 {
+    /// Forgets a difference if none of its members can be compared any more, since no outcome would replace it.
+    pub(super) fn forget_stale(&mut self, can_compare: impl Fn(Subject, MemberId) -> bool) {
+        for (subject, finding) in Subject::ALL.into_iter().zip(&mut self.0) {
             finding.last.take_if(|(outcome, _)| match outcome {
-                Outcome::Others(ids) | Outcome::Split(ids) => !ids.iter().any(&is_member),
+                Outcome::Others(ids) | Outcome::Split(ids) => !ids.iter().any(|id| can_compare(subject, *id)),
                 // What a majority has found stays true without it.
                 Outcome::Same(_) | Outcome::Outvoted(_) => false,
             });
@@ -98,14 +98,14 @@ mod tests {
         assert!(!findings.doubt_own() && findings.differ());
 
         findings.note(Subject::Entries, Outcome::Split(named([2, 3])));
-        findings.forget_removed(|id| id.get() == 3);
+        findings.forget_stale(|_, id| id.get() == 3);
         assert!(findings.doubt_own());
-        findings.forget_removed(|_| false);
+        findings.forget_stale(|_, _| false);
         assert!(!findings.differ());
         assert_eq!(findings.count(Subject::Keys), ComparisonCount { total: 2, differs: false });
 
         findings.note(Subject::Keys, Outcome::Outvoted(named([2, 3])));
-        findings.forget_removed(|_| false);
+        findings.forget_stale(|_, _| false);
         assert!(findings.doubt_own());
     }
 }

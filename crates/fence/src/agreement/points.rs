@@ -9,6 +9,7 @@
 //! * Members that have one compare their leases and users in its place. Keys have their own comparison.
 //! * Earlier releases still judge it. A member shows it only while a majority has the same, because it can then only
 //!   support them.
+//! * If a majority has another one, the member withholds snapshots until a voter has the same leases and users.
 //!
 //! A log entry resets the hash on all members. It is proposed when the hash has nothing left to tell: no member runs an
 //! earlier release, and the leases and users are known to be equal.
@@ -40,7 +41,8 @@ pub struct PeerPoint {
 pub struct ChainReport {
     /// The newest first.
     pub points: Vec<PeerPoint>,
-    /// Whether the running hash may be reset: the member would follow, and has not found that it differs.
+    /// Whether the running hash may be reset: the member would follow, has compared itself since its start, and knows
+    /// of no difference.
     #[serde(default)]
     pub accepts_reset: bool,
 }
@@ -60,7 +62,11 @@ pub fn report(node: &Handle, last: Index) -> ChainReport {
         PeerPoint { index, term, from, value, revision: Some(revision), tables }
     };
     let points = node.chain().into_iter().filter(|point| point.index <= last).map(point).collect();
-    ChainReport { points, accepts_reset: node.agreement() == Agreement::Agrees }
+    let counts = Subject::ALL.map(|subject| node.comparisons(subject.name()));
+    // A shadow is compared by the others, and never compares itself.
+    let has_compared = counts[Subject::Revisions as usize].total > 0 || node.is_shadow();
+    let is_settled = has_compared && counts.iter().all(|count| !count.differs);
+    ChainReport { points, accepts_reset: is_settled && node.agreement() == Agreement::Agrees }
 }
 
 /// This member's points, and the reports of others.
@@ -82,6 +88,30 @@ impl Points<'_> {
     /// Whether this member keeps its hash from the others; `None` if there is nothing new to tell by.
     pub(super) fn should_hide(&self) -> Option<bool> {
         if self.covers_founding() { self.hashes().map(|outcome| outcome.doubts_own()) } else { Some(false) }
+    }
+
+    /// The members with another hash of the founding, if they are a majority and no leases and users could be compared.
+    /// `None` if there is nothing new to tell by.
+    pub(super) fn suspected_by(&self) -> Option<Vec<MemberId>> {
+        if !self.covers_founding() || self.tables().is_some() {
+            return Some(Vec::new());
+        }
+        match self.hashes()? {
+            Outcome::Outvoted(majority) => Some(majority),
+            Outcome::Same(_) | Outcome::Others(_) | Outcome::Split(_) => None,
+        }
+    }
+
+    /// Whether a later comparison of a subject can have a value of this other member. It cannot if the member was removed,
+    /// or if a snapshot has given either of them another kind of hash.
+    pub(super) fn can_compare(&self, subject: Subject, member: MemberId) -> bool {
+        let Some((_, report)) = self.theirs.iter().find(|(id, _)| *id == member) else { return false };
+        let (Some(own), Some(theirs)) = (self.own.first(), report.points.first()) else { return true };
+        match subject {
+            Subject::Entries => own.from == theirs.from,
+            Subject::Tables => own.tables.is_some() && theirs.tables.is_some(),
+            Subject::Revisions | Subject::Keys => true,
+        }
     }
 
     /// Whether this member's hash covers the founding entries, and resetting it would lose no evidence.
@@ -180,6 +210,28 @@ mod tests {
         let mut behind = upgraded(0, 9, Some(1));
         behind.points[0].index = Index::new(69);
         assert!(!resets(behind));
+    }
+
+    #[test]
+    fn a_majority_with_another_hash_of_the_founding_raises_suspicion_until_tables_are_compared() {
+        let suspected_by = |theirs: [ChainReport; 2]| {
+            let theirs: Vec<_> = named([2, 3]).into_iter().zip(theirs).collect();
+            Points { voters: &voters(3), own: &own(0, 7, Some(1)), theirs: &theirs }.suspected_by()
+        };
+        assert_eq!(suspected_by([earlier_release(8), earlier_release(8)]), Some(named([2, 3])));
+        assert_eq!(suspected_by([earlier_release(8), ChainReport::default()]), None, "it stays as it is");
+        assert_eq!(suspected_by([earlier_release(8), upgraded(0, 8, Some(1))]), Some(vec![]));
+    }
+
+    #[test]
+    fn a_member_that_is_down_can_be_compared_later_but_not_one_with_another_kind_of_hash() {
+        let theirs: Vec<_> = named([2, 3]).into_iter().zip([ChainReport::default(), upgraded(70, 0, None)]).collect();
+        let points = Points { voters: &voters(3), own: &own(0, 7, Some(1)), theirs: &theirs };
+        let comparable = |subject| named([2, 3, 4]).into_iter().filter(|id| points.can_compare(subject, *id)).collect();
+        assert_eq!(
+            [Subject::Tables, Subject::Entries, Subject::Keys].map::<_, Vec<_>>(comparable),
+            [named([2]), named([2]), named([2, 3])]
+        );
     }
 
     #[test]

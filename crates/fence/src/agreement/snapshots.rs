@@ -12,6 +12,8 @@ pub enum Doubt {
     NotCompared,
     /// Its state differs from that of these members, and no majority confirms it.
     DiffersFrom(Vec<MemberId>),
+    /// These members are a majority with another hash of the founding, and do not report their leases and users.
+    Unconfirmed(Vec<MemberId>),
 }
 
 /// Unlike fencing a member, withholding snapshots stops no client, so one comparison is enough.
@@ -21,6 +23,8 @@ pub(super) struct SnapshotGuard {
     is_verified: bool,
     /// The members that differed in the last comparison that had a result.
     pub(super) disputed_by: Vec<MemberId>,
+    /// A majority whose evidence is too weak to stop this member, but is not disproved either.
+    pub(super) suspected_by: Vec<MemberId>,
 }
 
 impl SnapshotGuard {
@@ -35,7 +39,15 @@ impl SnapshotGuard {
             self.disputed_by = differing.copied().collect();
             self.is_verified = self.disputed_by.is_empty();
         }
-        self.disputed_by.iter().any(|id| voters.others.contains(id))
+        self.disputed_by.iter().chain(&self.suspected_by).any(|id| voters.others.contains(id))
+    }
+
+    pub(super) fn doubt(&self) -> Doubt {
+        if self.disputed_by.is_empty() {
+            Doubt::Unconfirmed(self.suspected_by.clone())
+        } else {
+            Doubt::DiffersFrom(self.disputed_by.clone())
+        }
     }
 }
 
@@ -56,5 +68,12 @@ mod tests {
         assert!(guard.withholds(&voters, &[&split]));
         assert!(guard.withholds(&voters, &[]), "the other member does not answer");
         assert!(!guard.withholds(&Voters { others: named([3]), ..voters }, &[]), "it was removed");
+    }
+
+    #[test]
+    fn a_suspected_member_withholds_snapshots_although_its_revision_agrees() {
+        let mut guard = SnapshotGuard { suspected_by: named([2, 3]), ..SnapshotGuard::default() };
+        assert!(guard.withholds(&voters(3), &[&Outcome::Same(2)]));
+        assert_eq!(guard.doubt(), Doubt::Unconfirmed(named([2, 3])));
     }
 }

@@ -123,6 +123,13 @@ fn log_withheld(members: &[MemberId], doubt: &Doubt) {
             members = shown(members),
             "withheld a snapshot until this member had compared its data with the others after its start"
         ),
+        Doubt::Unconfirmed(others) => tracing::warn!(
+            members = shown(members),
+            differs_from = shown(others),
+            remedy = "transfer leadership to one of the members in differs_from, or upgrade one of them",
+            "withholding a snapshot: a majority runs an earlier release and has another hash of applied entries, so \
+             this member's leases and users are not confirmed yet"
+        ),
         Doubt::DiffersFrom(others) => tracing::warn!(
             members = shown(members),
             differs_from = shown(others),

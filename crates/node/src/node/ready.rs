@@ -66,7 +66,7 @@ impl Node {
             return;
         };
         let position = self.machine.position();
-        message.chain = Some(self.snapshot_chain());
+        message.chain = Some(self.machine.snapshot_chain());
         message.snapshot = Some(Snapshot {
             data: self.machine.snapshot_message_data(),
             metadata: Some(SnapshotMetadata {

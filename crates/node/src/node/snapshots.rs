@@ -87,13 +87,6 @@ impl Node {
         !self.cx.shared.withholds_snapshots() || !quorum::can_sync(voters)
     }
 
-    /// The running hash that goes with a snapshot: see [`Handle::hides_chain`](crate::Handle::hides_chain).
-    pub(super) fn snapshot_chain(&self) -> SnapshotChain {
-        let chain = self.machine.snapshot_chain();
-        let hides = self.cx.shared.hides_chain() && self.machine.table_hash().is_some();
-        if hides { SnapshotChain { from: chain.index, value: 0, ..chain } } else { chain }
-    }
-
     /// The other members that lack entries which this leader no longer has in memory.
     pub(super) fn awaiting_snapshots(&self) -> Vec<u64> {
         let (own, first) = (self.cx.config.member_id.get(), self.raft.raft().first_index());

@@ -72,10 +72,6 @@ impl Shared {
     pub(crate) fn note_denied_snapshot(&self, to: Option<MemberId>) {
         self.comparison.denied.lock().extend(to);
     }
-
-    pub(crate) fn hides_chain(&self) -> bool {
-        self.comparison.hides_chain.load(Ordering::Relaxed)
-    }
 }
 
 impl Handle {
@@ -108,10 +104,10 @@ impl Handle {
         std::mem::take(&mut *self.shared.comparison.denied.lock()).into_iter().collect()
     }
 
-    /// Whether a running hash that covers the founding entries is kept from the other members. They then get one over
-    /// no entries, in reports and with snapshots.
+    /// Whether a running hash that covers the founding entries is kept from the other members. Its reports then have
+    /// one over no entries.
     pub fn hides_chain(&self) -> bool {
-        self.shared.hides_chain()
+        self.shared.comparison.hides_chain.load(Ordering::Relaxed)
     }
 
     /// Sets what [`Handle::hides_chain`] returns.

@@ -136,6 +136,10 @@ fn hashes_of_the_founding_stop_nobody_and_are_reset_without_losing_the_authors()
     let scratch = tempfile::tempdir().expect("a directory");
     let ports = stopped_cluster(scratch.path());
     hash_the_founding(scratch.path());
+    change_store(scratch.path(), 0, |machine| {
+        assert_eq!(machine.snapshot_chain().from, machine.applied().get(), "a snapshot would spread the hash");
+        Vec::new()
+    });
     let servers = start_cluster(scratch.path(), &ports, |_| Vec::new());
     assert_agreement(&servers);
     stop(servers);
