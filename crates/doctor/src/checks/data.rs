@@ -68,6 +68,10 @@ pub fn hashes(cluster: &Cluster) -> Option<Verdict> {
         Some(_) if split_brain(cluster).is_some() => {
             Verdict::fail("The sides of the split brain hold different data.").fix(CHOOSE_SIDE)
         }
+        Some(_) if may_be_compacting(cluster, hashes.iter().map(|(id, _)| *id)) => {
+            Verdict::unknown("The hashes differ, but no member has keys. etcd's hash then changes during a compaction.")
+                .fix("Run doctor again after the next put.")
+        }
         Some(by_hash) => {
             let voters = cluster.listed.iter().filter(|member| !member.is_learner).count().max(hashes.len());
             let others = by_hash.values().filter(|ids| ids.len() <= voters / 2).flatten();
@@ -92,6 +96,16 @@ pub fn hashes(cluster: &Cluster) -> Option<Verdict> {
         None => Verdict::unknown("Cannot compare the data of all members."),
     };
     Some(verdict.evidence(evidence))
+}
+
+/// Whether none of these members has keys, and one runs etcd and has compacted. Its hash then covers the records that it
+/// has yet to delete.
+fn may_be_compacting(cluster: &Cluster, ids: impl Iterator<Item = u64>) -> bool {
+    let members: Vec<_> = ids.filter_map(|id| cluster.member(id)).collect();
+    members.iter().all(|member| member.metric("etcd_debugging_mvcc_keys_total") == Ok(0.0))
+        && members.iter().any(|member| {
+            member.is_etcd() && member.metric("etcd_debugging_mvcc_compact_revision").is_ok_and(|at| at > 0.0)
+        })
 }
 
 pub fn divergence(cluster: &Cluster) -> Option<Verdict> {

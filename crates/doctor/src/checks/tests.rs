@@ -215,6 +215,22 @@ fn etcd(cluster: &mut Cluster) {
     cluster.members.iter_mut().for_each(|member| member.metrics = Ok(Arc::clone(&of_etcd)));
 }
 
+#[test]
+fn the_hashes_of_etcd_prove_nothing_while_no_member_has_keys() {
+    let status_of_hashes = |prefix: &str, keys: [u32; 3]| {
+        let mut cluster = healthy();
+        hash(&mut cluster, 0).hash = 1;
+        for (member, keys) in cluster.members.iter_mut().zip(keys) {
+            let page = METRICS.replace("dolmen_", prefix).replace("keys_total 10", &format!("keys_total {keys}"));
+            member.metrics = Ok(Arc::new(Metrics::parse(&page)));
+        }
+        super::data::hashes(&cluster).expect("three voters").status.name()
+    };
+    assert_eq!(status_of_hashes("other_", [0, 0, 0]), "unknown");
+    assert_eq!(status_of_hashes("other_", [0, 1, 1]), "fail");
+    assert_eq!(status_of_hashes("dolmen_", [0, 0, 0]), "fail");
+}
+
 fn first(report: &Report) -> String {
     let Finding { status, check, summary, .. } = &report.findings[0];
     format!("{} {check}: {summary}", status.name())
