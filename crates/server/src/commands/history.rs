@@ -239,7 +239,8 @@ async fn show(link: &Link, request: ChangesRequest, view: View<'_>) -> Result<()
         gaps += page.gaps.len();
         named.extend(page.gaps.iter().take(MAX_LISTED_GAPS - named.len()).map(thinned));
         let shown: String = rows.iter().map(|row| lines(row, view.values)).collect();
-        write_stdout(shown.as_bytes())?;
+        // A pager may block the write for long. This thread must go on reading and answering the connection's pings.
+        tokio::task::spawn_blocking(move || write_stdout(shown.as_bytes())).await.map_err(Failure::error)??;
     }
     let others = gaps - named.len();
     named.into_iter().for_each(note);

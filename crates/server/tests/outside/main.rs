@@ -33,6 +33,7 @@ mod messages;
 mod modes;
 mod outputs;
 mod packed_snapshots;
+mod pager;
 mod peer_reads;
 mod pods;
 mod prefix_quotas;
