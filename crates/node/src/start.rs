@@ -118,14 +118,12 @@ pub enum StartError {
     Machine(#[from] OpenError),
     #[error(
         "the store is at index {applied}, but no log begins at or before that index: write-ahead log files in {dir} \
-         are missing; check --wal-dir and that the log's disk is mounted, bring them back, or remove the member from \
-         its cluster and start it again with an empty data directory"
+         are missing; check --wal-dir and that the log's disk is mounted, or bring them back"
     )]
     MissingLog { applied: Index, dir: PathBuf },
     #[error(
         "the write-ahead log in {wal} continues from data at index {index}, but {member} has neither a store nor \
-         snap/db: check --data-dir and that the data's disk is mounted, bring the files back, or remove the member from \
-         its cluster and start it again with an empty data directory and log"
+         snap/db: check --data-dir and that the data's disk is mounted, or bring the files back"
     )]
     MissingStore { index: Index, member: PathBuf, wal: PathBuf },
     #[error("the store in {store} has no data, and prevents the import of {db}: move the store's files away")]
@@ -137,16 +135,15 @@ pub enum StartError {
     Unfinished { dir: PathBuf },
     #[error(
         "the store is at index {} of term {}, but the write-ahead log in {dir} has committed term {in_log} at that \
-         index: the store and the log do not belong to the same member; restore both from the same copy, or remove \
-         the member from its cluster and start it again with an empty data directory",
+         index: the store and the log do not belong to the same member; restore both from the same copy",
         applied.index, applied.term
     )]
     Disagree { applied: LogPosition, in_log: Term, dir: PathBuf },
     #[error(
         "the write-ahead log in {dir} is older than the store: it lacks entry {} of term {}, which the store has \
          applied. It may also lack votes and acknowledged writes, so this member must not start from it. Check that the \
-         right disk is mounted or linked there. If the member's own log is lost, remove the member from the cluster and \
-         add it again with an empty data directory; without a quorum, run `dolmen rescue DATA_DIR`",
+         right disk is mounted or linked there. If the member's own log is lost and the cluster has no quorum, run \
+         `dolmen rescue DATA_DIR`",
         applied.index, applied.term
     )]
     OlderLog { applied: LogPosition, dir: PathBuf },
