@@ -1,9 +1,10 @@
-//! A directory with both Dolmen's store and a database of etcd, and the two ways out of it.
+//! A directory with both Dolmen's store and a database of etcd, and the ways out of it.
 //!
 //! The database is from an etcd that has served on these files, or from a restore that was copied over them. Only the
 //! operator knows which data is meant. Neither way deletes data. Each moves last the file whose absence lets a start
 //! continue, so a directory is still refused if its command fails or is interrupted. Each also begins by checking that both
-//! are still there: after the other way, it would move away the only data that is left.
+//! are still there: after the other way, it would move away the only data that is left. A way that cannot work on
+//! these files is left out.
 
 use std::path::{Path, PathBuf};
 
@@ -14,8 +15,9 @@ use dolmen_types::Index;
 use dolmen_wal::Wal;
 
 use crate::copies::{Program, names_in};
-use crate::files::{DiskError, FileReader, IoContext, parent_of};
+use crate::files::{DiskError, FileReader, IoContext, bucket, parent_of};
 use crate::found::{self, EtcdMember};
+use crate::import::has_wrong_hash;
 use crate::replace::{MEMBER_FILES, has_separate_log, is_log_file};
 
 /// The folder in the data directory for etcd's files, if the operator keeps Dolmen's.
@@ -23,6 +25,9 @@ pub(crate) const UNUSED_DIR: &str = "member.unused";
 
 /// The folder in `member` into which a database without a log is restored.
 pub(crate) const SCRATCH_DIR: &str = "dolmen.restored";
+
+/// The hash of a larger snapshot takes too long to check for a message. Its restore checks it before anything moves.
+const MAX_HASHED_BYTES: u64 = 256 << 20;
 
 /// Turns a text into one word of a shell.
 pub(crate) type Quote<'a> = &'a dyn Fn(&str) -> String;
@@ -47,7 +52,8 @@ enum Database {
     /// It has a log with which it can be imported.
     WithLog,
     WithoutLog(Restore),
-    Unreadable,
+    /// It cannot be served, for this reason.
+    Unusable(&'static str),
 }
 
 /// The restore that gives a database a log.
@@ -66,6 +72,8 @@ enum Kept {
     Whole,
     /// Its store, and a log of the same member that lacks its writes.
     Incomplete,
+    /// Its store, which the log no longer continues: etcd has run on, and has deleted the segments that follow it.
+    Outdated,
     Unknown,
 }
 
@@ -96,26 +104,27 @@ impl Conflict {
                 restored_segment(disk, layout).map_or_else(|| earlier_segments(disk, layout, stored), |it| vec![it])
             }
         };
-        let is_importable = || found::inspect(disk, layout).is_ok_and(|found| knows_owner_of_log(&found));
+        // How far the database has applied the log, if the two can be imported.
+        let applied = found::inspect(disk, layout).ok().filter(knows_owner_of_log).map(|found| found.applied);
         let db = layout.snap().join("db");
-        let database =
-            match disk.open(&db, OpenMode::Read).ok().and_then(|file| BoltReader::open(FileReader(file)).ok()) {
-                None => Database::Unreadable,
-                Some(reader) => {
-                    let has_hash = reader.file().0.len().is_ok_and(has_trailer);
-                    if !has_hash && (!copied_log.is_empty() && !is_only_segment || is_importable()) {
-                        Database::WithLog
-                    } else {
-                        let scratch = unused_path(disk, &layout.member.join(SCRATCH_DIR))?;
-                        let has_log_dir = disk.exists(&layout.wal).doing("stat", &layout.wal)?;
-                        Database::WithoutLog(Restore { scratch, has_log_dir, has_hash })
-                    }
-                }
-            };
+        let database = match check_database(disk, &db) {
+            Err(why) => Database::Unusable(why),
+            Ok(false) if !copied_log.is_empty() && !is_only_segment || applied.is_some() => Database::WithLog,
+            Ok(has_hash) => {
+                let scratch = unused_path(disk, &layout.member.join(SCRATCH_DIR))?;
+                let has_log_dir = disk.exists(&layout.wal).doing("stat", &layout.wal)?;
+                Database::WithoutLog(Restore { scratch, has_log_dir, has_hash })
+            }
+        };
         let has_log = matches!(database, Database::WithLog);
 
+        let has_whole_log = has_log && copied_log.is_empty();
+        let is_ahead = has_whole_log && stored > Index::ZERO && applied.is_some_and(|applied| applied > stored);
+        let lacks_entries =
+            |fault: &StartError| matches!(fault, StartError::MissingLog { .. }) || fault.is_incomplete_log();
         let kept = match fault {
             None => Kept::Whole,
+            Some(fault) if is_ahead && lacks_entries(fault) => Kept::Outdated,
             Some(fault) if fault.is_incomplete_log() && is_only_segment => Kept::Incomplete,
             Some(_) => Kept::Unknown,
         };
@@ -125,7 +134,6 @@ impl Conflict {
         of_etcd.push(db);
         let keep = Move { files: of_etcd, to: unused_path(disk, &data_dir.join(UNUSED_DIR))? };
 
-        let has_whole_log = has_log && copied_log.is_empty();
         let mut of_dolmen = files_in(&layout.wal, &|name| is_log_file(name) && !has_whole_log)?;
         of_dolmen.retain(|file| !has_log || !copied_log.contains(file));
         of_dolmen.extend(files_in(&layout.member, &|name| MEMBER_FILES.contains(&name))?);
@@ -149,7 +157,17 @@ impl Conflict {
         let data_dir = parent_of(&self.layout.member);
         let wal_flag = has_separate_log(&self.layout).then(|| format!(" --wal-dir {}", word(&self.layout.wal)));
         let (dir, wal_flag) = (word(data_dir), wal_flag.unwrap_or_default());
+        let inside = |path: &Path| word_in(data_dir, path, quote);
+        let enter = format!("cd {dir} && ls member/snap/db member/store/ >/dev/null");
+        let with_log = format!("{enter} && {}", self.replace.command(&[self.layout.store()], &inside));
         let repair = match self.kept {
+            Kept::Outdated => {
+                return format!(
+                    "The log continues the database, and no longer continues Dolmen's store. If etcd has run here, the \
+                     database has the newer data. To serve it, move Dolmen's files away: `{with_log}`. If etcd's files were \
+                     copied here, and Dolmen's data is the right one, move them away, and put the member's own log back"
+                );
+            }
             Kept::Whole => String::new(),
             Kept::Incomplete => format!(
                 " The member's log was replaced, so also put its own back. If that is lost, and no other member has the \
@@ -160,19 +178,14 @@ impl Conflict {
                  has the data, `dolmen salvage {dir}{wal_flag} --to salvaged.db` makes a snapshot of what is left."
             ),
         };
-        let inside = |path: &Path| word_in(data_dir, path, quote);
-        let enter = format!("cd {dir} && ls member/snap/db member/store/ >/dev/null");
         let keep = format!("{enter} && {}", self.keep.command(&[], &inside));
         let serve = match &self.database {
-            Database::WithLog => format!(
-                "To serve the database instead, move Dolmen's files away: `{enter} && {}`",
-                self.replace.command(&[self.layout.store()], &inside)
-            ),
+            Database::WithLog => format!("To serve the database instead, move Dolmen's files away: `{with_log}`"),
             Database::WithoutLog(restore) => format!(
                 "To serve the database instead, restore it and move Dolmen's files away: `{enter} && {}`",
                 self.restore_command(restore, member_flags, &inside)
             ),
-            Database::Unreadable => "The database cannot be opened, so it cannot be served instead".to_owned(),
+            Database::Unusable(why) => format!("The database {why}, so it cannot be served instead"),
         };
         format!(
             "All members of a cluster need the same choice, so keep Dolmen's data unless all are stopped and were given \
@@ -207,6 +220,20 @@ impl Move {
         let to = word(&self.to);
         if files.is_empty() { format!("mkdir {to}") } else { format!("mkdir {to} && mv {} {to}", files.join(" ")) }
     }
+}
+
+/// Returns whether the database at `path` is a saved snapshot, or else why no command can serve it.
+fn check_database(disk: &dyn Disk, path: &Path) -> Result<bool, &'static str> {
+    const UNREADABLE: &str = "cannot be opened";
+    let file = disk.open(path, OpenMode::Read).map_err(|_| UNREADABLE)?;
+    let len = file.len().map_err(|_| UNREADABLE)?;
+    if len <= MAX_HASHED_BYTES && has_wrong_hash(&*file).map_err(|_| UNREADABLE)? {
+        return Err("is a saved snapshot that does not match its sha256 hash");
+    }
+    let reader = BoltReader::open(FileReader(file)).map_err(|_| UNREADABLE)?;
+    let meta = bucket(&reader.source().map_err(|_| UNREADABLE)?, b"meta").map_err(|_| UNREADABLE)?;
+    found::supported_version(&meta, path).map_err(|_| "has a storage version that this release cannot import")?;
+    Ok(has_trailer(len))
 }
 
 /// The only segment of a restore. A member's own first segment has more in it once a second exists.
@@ -245,7 +272,7 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
 }
 
 /// `path`, or else the first of `path-2`, `path-3` and so on that does not exist.
-fn unused_path(disk: &dyn Disk, path: &Path) -> Result<PathBuf, DiskError> {
+pub(crate) fn unused_path(disk: &dyn Disk, path: &Path) -> Result<PathBuf, DiskError> {
     let (mut candidate, mut number) = (path.to_owned(), 1);
     while disk.exists(&candidate).doing("stat", &candidate)? {
         number += 1;

@@ -214,7 +214,7 @@ pub(crate) fn import(
 }
 
 /// Whether the file ends with a hash, as a saved snapshot does, and its content has another.
-fn has_wrong_hash(file: &dyn DiskFile) -> io::Result<bool> {
+pub(crate) fn has_wrong_hash(file: &dyn DiskFile) -> io::Result<bool> {
     let len = file.len()?;
     if !has_trailer(len) {
         return Ok(false);

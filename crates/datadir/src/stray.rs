@@ -4,15 +4,17 @@
 //! etcd finds the log but no database, creates one, and applies the log from its beginning. Usually it then stops at an entry
 //! that it does not accept. Such a database may be moved aside, but only with two proofs:
 //!
-//! * It is empty, or the log has its position and all its values. Otherwise somebody has put it there, to be served.
+//! * It is empty, or the log has its position and all its values. So it has nothing that the member lacks. A saved
+//!   snapshot, a restore, and the database that an import has kept are excepted: somebody has put those there, to be served.
 //! * etcd has never served from it, so no client has seen data that may differ from the store's. At each start, etcd
-//!   proposes its name and client URLs, and serves only once it has applied that entry. A database with data that has
-//!   applied an earlier start of this member lacks the proof too: it may be the one from before the migration.
+//!   proposes its name and client URLs, and serves only once it has applied that entry. Such entries that Dolmen has
+//!   committed are from earlier starts, which etcd has only replayed.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 
 use dolmen_bolt::{BoltReader, has_trailer};
-use dolmen_env::{Disk, OpenMode};
+use dolmen_env::{Disk, DiskFile, OpenMode};
 use dolmen_machine::decode_request;
 use dolmen_node::Layout;
 use dolmen_proto::etcdserverpb::request_op::Request;
@@ -24,8 +26,12 @@ use dolmen_wal::Wal;
 use prost::Message as _;
 use serde_json::json;
 
+use crate::conflict::unused_path;
+use crate::copies::Program;
 use crate::files::{DiskError, FileReader, rename};
 use crate::report::{Level, Report};
+use crate::restore::hash;
+use crate::snap;
 
 /// Whether both proofs exist for `snap/db`, beside a store that has applied `stored`.
 pub(crate) fn is_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> bool {
@@ -34,7 +40,7 @@ pub(crate) fn is_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> bool
 
 /// Renames a database that [`is_unused`].
 pub(crate) fn set_aside(disk: &dyn Disk, layout: &Layout, report: &mut dyn Report) -> Result<(), DiskError> {
-    let unused = layout.snap().join("db.unused");
+    let unused = unused_path(disk, &layout.snap().join("db.unused"))?;
     rename(disk, &layout.snap().join("db"), &unused)?;
     let text = "etcd was started on this member's data and never served clients; its database was moved aside";
     report.log(Level::Warn, text, &[("path", json!(unused.display().to_string()))]);
@@ -58,13 +64,33 @@ fn prove_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> Option<bool>
         !has_data && (applied.index == Index::ZERO || !has_snapshot && applied.index.get() <= log.entries.len() as u64)
     } else {
         let count = log.entries.iter().position(|entry| entry.position() == applied)? + 1;
-        database.has_only_values_of(&log.entries[..count])?
+        // etcdctl 3.4 leaves the term as it was, but also writes that file.
+        let of_restore = layout.snap().join(snap::file_name(LogPosition::new(applied.index.get(), 1)));
+        !disk.exists(&of_restore).ok()? && database.has_only_values_of(&log.entries[..count])?
     };
-    let is_applied = |entry: &&Entry| entry.position().index <= applied.index;
-    let since = log.entries.iter().filter(|entry| entry.position().index > stored);
-    let member = log.metadata.node_id;
-    let may_be_earlier = has_data && has_served(member, applied.index, log.entries.iter().take_while(is_applied));
-    Some(is_from_log && !may_be_earlier && !has_served(member, applied.index, since))
+    let own_entries = stored.max(log.dolmen_commit);
+    let since = log.entries.iter().filter(|entry| entry.position().index > own_entries);
+    let is_put_back = has_data && is_from_before_import(disk, layout, &*database.reader.file().0)?;
+    Some(is_from_log && !is_put_back && !has_served(log.metadata.node_id, applied.index, since))
+}
+
+/// Whether `database` was copied or moved here from etcd's files that an import has kept.
+fn is_from_before_import(disk: &dyn Disk, layout: &Layout, database: &dyn DiskFile) -> Option<bool> {
+    let len = database.len().ok()?;
+    for copy in Program::Etcd.copies(disk, layout).ok()? {
+        let is_same = match disk.open(&copy.join("snap/db"), OpenMode::Read) {
+            Ok(kept) => kept.len().ok()? == len && hash(&*kept, len).ok()? == hash(database, len).ok()?,
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                ["snap", "wal"].iter().any(|part| disk.exists(&copy.join(part)).unwrap_or(false))
+            }
+            // A copy that the member may not read is no reason to stay down.
+            Err(_) => false,
+        };
+        if is_same {
+            return Some(true);
+        }
+    }
+    Some(false)
 }
 
 struct Database {

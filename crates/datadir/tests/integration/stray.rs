@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use dolmen_bolt::{MemorySource, TRAILER_LEN};
 use dolmen_datadir::{Fix, Refusal, RefusalReason, Silent, prepare};
-use dolmen_env::{Mono, SimDisk};
+use dolmen_env::{Disk, Mono, SimDisk};
 use dolmen_node::Layout;
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use dolmen_proto::membershippb::ClusterMemberAttrSetRequest;
@@ -49,6 +49,11 @@ fn member(requests: &[InternalRaftRequest]) -> SimDisk {
 
 /// The same with its store at index `stored`.
 fn member_at(stored: u64, requests: &[InternalRaftRequest]) -> SimDisk {
+    member_with(stored, stored.max(4), requests)
+}
+
+/// The same with a log that Dolmen has committed up to `commit`.
+fn member_with(stored: u64, commit: u64, requests: &[InternalRaftRequest]) -> SimDisk {
     let sim = SimDisk::new(1);
     let disk = disk_of(&sim);
     disk.create_dir_all(&layout().snap()).unwrap();
@@ -59,7 +64,7 @@ fn member_at(stored: u64, requests: &[InternalRaftRequest]) -> SimDisk {
     let later =
         later.map(|(it, index)| Entry { term: TERM, index, data: it.encode_to_vec().into(), ..Entry::default() });
     let entries: Vec<Entry> = [first].into_iter().chain(later).collect();
-    wal.append(Some(&HardState { term: TERM, vote: OWN, commit: stored.max(4) }), &entries).unwrap();
+    wal.append(Some(&HardState { term: TERM, vote: OWN, commit }), &entries).unwrap();
     wal.close().unwrap();
     let mut store = machine(&disk, &layout().store());
     for entry in &entries[..stored as usize] {
@@ -75,7 +80,12 @@ fn member_at(stored: u64, requests: &[InternalRaftRequest]) -> SimDisk {
 /// Whether a start moves the database `file` aside. Nothing else may change.
 fn is_put_aside(sim: &SimDisk, file: &[u8]) -> bool {
     put(sim, "/d/member/snap/db", file);
-    let mut expected = files(sim, Path::new("/d"));
+    let snapshot = || {
+        let mut all = files(sim, Path::new("/d"));
+        all.remove(Path::new("/d/member/import-checked"));
+        all
+    };
+    let mut expected = snapshot();
     let is_put_aside = match prepare(&disk_of(sim), &import_options(layout()), &mut Silent) {
         Ok(None) => true,
         Err(Refusal { fix: Fix::Choose(_), .. }) => false,
@@ -85,7 +95,7 @@ fn is_put_aside(sim: &SimDisk, file: &[u8]) -> bool {
         expected.remove(&layout().snap().join("db"));
         expected.insert(layout().snap().join("db.unused"), file.to_vec());
     }
-    assert!(files(sim, Path::new("/d")) == expected);
+    assert!(snapshot() == expected);
     is_put_aside
 }
 
@@ -144,14 +154,55 @@ fn a_database_from_elsewhere_is_not_put_aside() {
     let sim = member(&[]);
     put(&sim, "/d/member/snap/0000000000000001-0000000000000001.snap", b"");
     assert!(!is_put_aside(&sim, &file_of(&database(1, 1, None))), "the restore of an empty cluster");
+    put(&sim, "/d/member/snap/0000000000000001-0000000000000003.snap", b"");
+    assert!(!is_put_aside(&sim, &file_of(&database(3, TERM, Some("logged")))), "a restore by etcdctl 3.4");
+}
+
+#[test]
+fn a_database_that_has_only_replayed_earlier_starts_is_put_aside() {
+    let starts = [start_of(OWN), put_through(OWN), start_of(OWN), put_through(OWN)];
+    for applied in 4..=8 {
+        assert!(is_put_aside(&member_at(8, &starts), &file_of(&database(applied, TERM, Some("logged")))), "{applied}");
+    }
+    let killed = member_with(1, 8, &starts);
+    assert!(is_put_aside(&killed, &file_of(&database(6, TERM, Some("logged")))), "the store is behind Dolmen's start");
 }
 
 #[test]
 fn the_database_from_before_the_migration_is_not_put_aside() {
-    let sim = || member_at(8, &[start_of(OWN), put_through(OWN), start_of(OWN), put_through(OWN)]);
-    assert!(!is_put_aside(&sim(), &file_of(&database(6, TERM, Some("logged")))));
-    assert!(is_put_aside(&sim(), &file_of(&database(4, TERM, Some("logged")))), "it has applied no start");
-    assert!(is_put_aside(&sim(), &file_of(&database(0, 0, None))), "it has applied nothing");
+    let old = file_of(&database(6, TERM, Some("logged")));
+    let with_copy = |kept: Option<&[u8]>| {
+        let sim = member_at(8, &[start_of(OWN), put_through(OWN), start_of(OWN), put_through(OWN)]);
+        sim.create_dir_all(Path::new("/d/member.etcd/snap")).unwrap();
+        kept.into_iter().for_each(|file| put(&sim, "/d/member.etcd/snap/db", file));
+        sim
+    };
+    assert!(!is_put_aside(&with_copy(Some(&old)), &old), "it was copied back");
+    assert!(!is_put_aside(&with_copy(None), &old), "it was moved back");
+    assert!(is_put_aside(&with_copy(Some(&file_of(&database(5, TERM, Some("logged"))))), &old), "it is another");
+    assert!(is_put_aside(&with_copy(None), &file_of(&database(0, 0, None))), "it has applied nothing");
+}
+
+#[test]
+fn a_database_that_is_put_aside_replaces_no_earlier_one() {
+    let sim = member(&[]);
+    let left = [2, 3].map(|applied| file_of(&database(applied, TERM, Some("logged"))));
+    for file in &left {
+        put(&sim, "/d/member/snap/db", file);
+        prepare(&disk_of(&sim), &import_options(layout()), &mut Silent).unwrap();
+    }
+    assert_eq!(["db.unused", "db.unused-2"].map(|name| sim.read(&layout().snap().join(name)).unwrap()), left);
+}
+
+#[test]
+fn no_way_out_serves_a_database_of_an_unknown_version() {
+    let (sim, mut newer) = (member(&[]), database(9, TERM, None));
+    newer.get_mut(&b"meta"[..]).unwrap().insert("storageVersion".into(), "3.8.0".into());
+    put(&sim, "/d/member/snap/db", &file_of(&newer));
+    let refused = prepare(&disk_of(&sim), &import_options(layout()), &mut Silent);
+    let Err(Refusal { fix: Fix::Choose(conflict), .. }) = refused else { panic!("{refused:?}") };
+    let ways_out = conflict.ways_out(&str::to_owned, "");
+    assert!(ways_out.contains("member.unused") && !ways_out.contains("member.dolmen"), "{ways_out}");
 }
 
 #[test]
