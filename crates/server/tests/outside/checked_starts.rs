@@ -121,8 +121,9 @@ fn an_export_that_is_copied_over_the_data_is_a_conflict_for_the_tools_too() {
 fn no_way_out_serves_a_saved_snapshot_with_a_wrong_hash() {
     let site = Site::new();
     site.shell("LC_ALL=C sed s/restored/mistaken/g saved.db >data/member/snap/db").ok();
-    let refusal = site.start().refusal().exits(1);
-    site.shell(refusal.suggestion(" member/store ")).exits(1).names("sha256");
+    let refusal = site.start().refusal().exits(1).names("sha256").omits("snapshot restore");
+    site.shell(refusal.suggestion("mkdir member.unused")).ok();
+    site.serves("old");
 }
 
 #[test]
@@ -234,7 +235,8 @@ fn only_a_database_of_the_logs_member_is_served_with_that_log() {
     };
     let restores = |script: &str| ways_out(script).contains("snapshot restore");
     assert!(!restores("true"));
-    assert!(restores("truncate -s +32 data/member/snap/db"), "a saved snapshot");
+    let add_hash = r#"printf "$(sha256sum data/member/snap/db | cut -c-64 | sed 's/../\\x&/g')" >>data/member/snap/db"#;
+    assert!(restores(add_hash), "a saved snapshot");
 
     // Both databases are at the position of this log.
     site.restore("--data-dir new");
