@@ -24,6 +24,9 @@ use crate::migrate::{Version, version_of};
 use crate::replace::has_separate_log;
 use crate::snap;
 
+/// The term of a cluster's first entries, and of the snapshot with which a restore begins.
+const FOUNDING_TERM: Term = Term::new(1);
+
 /// An etcd member's directory that can be imported.
 pub(crate) struct EtcdMember {
     pub reader: BoltReader<FileReader>,
@@ -53,13 +56,21 @@ impl EtcdMember {
 /// Why it cannot be imported.
 pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, ImportError> {
     let (last_mark, log) = Wal::read_etcd_log(disk, &layout.wal)?;
-    let (path, reader, meta) = database(disk, layout, &last_mark)?;
+    let (path, reader, mut meta) = database(disk, layout, &last_mark)?;
     let number = |key: &'static str| -> Result<u64, ImportError> {
         let Some(value) = meta.get(key.as_bytes()) else { return Ok(0) };
         let bytes = value[..].try_into().map_err(|_| ImportError::Meta { path: path.clone(), key })?;
         Ok(u64::from_be_bytes(bytes))
     };
-    let (applied, term) = (Index::new(number("consistent_index")?), Term::new(number("term")?));
+    let (applied, mut term) = (Index::new(number("consistent_index")?), Term::new(number("term")?));
+    let mut replaced = BTreeMap::new();
+    if is_unused_restore(disk, layout, applied, &last_mark, &log) && term != FOUNDING_TERM {
+        // etcdctl 3.4 sets only the index. The term and the members are those of the snapshot's cluster, or missing.
+        term = FOUNDING_TERM;
+        meta.insert("term".into(), Bytes::copy_from_slice(&term.get().to_be_bytes()));
+        meta.remove(&b"confState"[..]);
+        replaced = BTreeMap::from([("meta".into(), meta.clone()), ("members".into(), BTreeMap::new())]);
+    }
     let version = match supported_version(&meta, &path)? {
         Some(version) => version,
         // A member that was killed before its first commit: all its data is in the log.
@@ -72,10 +83,10 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, Im
     let invalid_database = |source| ImportError::Database { path: path.clone(), source };
     // A restore and an export write a database that has every committed entry. Only a running member commits more.
     if Index::new(log.hard_state.commit) > applied {
-        let snapshot = layout.snap().join(snap::file_name(LogPosition::new(applied.get(), 1)));
+        let snapshot = layout.snap().join(snap::file_name(LogPosition { index: applied, term: FOUNDING_TERM }));
         // The first term has no writes, so its revisions are restored.
         let is_restored = disk.exists(&snapshot).unwrap_or(false)
-            || term == Term::new(1) && has_revisions(&reader, &meta).map_err(invalid_database)?;
+            || term == FOUNDING_TERM && has_revisions(&reader, &meta).map_err(invalid_database)?;
         if is_restored {
             check_log_of_restore(disk, layout, &path, applied, &last_mark, &log)?;
         }
@@ -99,10 +110,11 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, Im
         raftpb::Snapshot { data: Bytes::new(), metadata: Some(raftpb::SnapshotMetadata { index, term, conf_state }) }
     });
     let source = reader.source().map_err(invalid_database)?;
-    let members = match read_etcd_members(&source, &snapshot, &log.entries) {
-        Err(MembersError::Read(error)) => return Err(invalid_database(error.into())),
-        members => members.map_err(ImportError::Members)?,
-    };
+    let members =
+        match read_etcd_members(&Overlay { under: &source, replaced: replaced.clone() }, &snapshot, &log.entries) {
+            Err(MembersError::Read(error)) => return Err(invalid_database(error.into())),
+            members => members.map_err(ImportError::Members)?,
+        };
     // 3.5 keeps the storage version of a later release whose snapshot it was restored from.
     let cluster = bucket(&source, b"cluster").map_err(|error| invalid_database(error.into()))?;
     let is_3_5 = version == Version::V3_5 || cluster.get(&b"clusterVersion"[..]).is_some_and(|it| it == "3.5.0");
@@ -111,8 +123,8 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, Im
     let v2_keys = if is_3_5 { v2_keys(&snapshot.data, &log.entries) } else { Vec::new() };
     // Snapshot records written by etcd 3.4 have no raft configuration, so take it from the `.snap` file.
     let base = walpb::Snapshot { conf_state: snapshot.metadata.and_then(|metadata| metadata.conf_state), ..last_mark };
-    let mut found =
-        EtcdMember { reader, version, applied, base, log, replaced: members.buckets, stale: members.stale, v2_keys };
+    replaced.extend(members.buckets);
+    let mut found = EtcdMember { reader, version, applied, base, log, replaced, stale: members.stale, v2_keys };
     refuse_unsupported(&found)?;
     if term == Term::ZERO && log_term > Term::ZERO {
         // etcd 3.5 omits the term until it applies its first entry; store and log must agree on it.
@@ -120,6 +132,20 @@ pub(crate) fn inspect(disk: &dyn Disk, layout: &Layout) -> Result<EtcdMember, Im
         meta.insert("term".into(), Bytes::copy_from_slice(&log_term.get().to_be_bytes()));
     }
     Ok(found)
+}
+
+/// Whether a database at `applied` has the snapshot file and the log of a restore, and nothing was committed since.
+fn is_unused_restore(
+    disk: &dyn Disk,
+    layout: &Layout,
+    applied: Index,
+    mark: &walpb::Snapshot,
+    log: &Recovered,
+) -> bool {
+    let position = LogPosition { index: applied, term: FOUNDING_TERM };
+    mark.position() == position
+        && Index::new(log.hard_state.commit) == applied
+        && disk.exists(&layout.snap().join(snap::file_name(position))).unwrap_or(false)
 }
 
 /// Whether the database has a record, or has been compacted.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dolmen_datadir::{ImportError, ImportOptions, Refusal, Silent, prepare};
+use dolmen_datadir::{ImportError, ImportOptions, Refusal, Silent, prepare, restore_on};
 use dolmen_env::{Disk, Mono, SimDisk};
 use dolmen_machine::{ConfChangeContext, Machine, Member, MembersError, Membership, Op, conf_state_json};
 use dolmen_node::Layout;
@@ -17,8 +17,8 @@ use dolmen_wal::{Metadata, Wal};
 use prost::Message;
 use prost::encoding::{bool, string};
 
-use crate::common::{SEGMENT, cause, disk_of, put, snapshot_of};
-use crate::disk::{database, import_options, machine};
+use crate::common::{PEER, SEGMENT, cause, disk_of, options, put, snapshot_of};
+use crate::disk::{database, etcds_directory, import_options, machine};
 
 /// The index of the raft snapshot, and its file.
 const BASE: u64 = 10;
@@ -139,4 +139,53 @@ fn v2_keys_are_left_out_only_on_request_and_their_entries_are_skipped() {
         assert_eq!(machine.apply(&Entry { index, term: 4, ..entry }, Mono::default()).expect("skipped").op, op);
     }
     assert_eq!(machine.store().revision(), 21);
+}
+
+/// Puts a database into `/d` as etcdctl 3.4 restores it: only its index has changed. `term`: none for a snapshot of 3.4.
+fn put_restored_by_3_4(disk: &dyn Disk, index: u64, term: Option<u64>) {
+    let mut database = database();
+    let number = |key: &'static str, value: u64| (key.into(), Bytes::copy_from_slice(&value.to_be_bytes()));
+    let later = term.into_iter().flat_map(|term| {
+        let state = ("confState".into(), conf_state_json(&voters(&[0xaa])).into());
+        [number("term", term), state, ("storageVersion".into(), "3.6.0".into())]
+    });
+    database.insert("meta".into(), later.chain([number("consistent_index", index)]).collect());
+    put(disk, "/d/member/snap/db", &snapshot_of(&database));
+}
+
+fn restored() -> Arc<dyn Disk> {
+    let disk = disk_of(&SimDisk::new(1));
+    put(&*disk, "/s.db", &snapshot_of(&database()));
+    restore_on(&disk, &options(), SEGMENT, &mut Silent).expect("restores");
+    disk
+}
+
+#[test]
+fn a_restore_by_etcdctl_3_4_gets_the_term_and_the_members_of_its_log() {
+    for term in [Some(7), None] {
+        let disk = restored();
+        put_restored_by_3_4(&*disk, 1, term);
+        let own = Wal::identify(&*disk, Path::new("/d/member/wal")).expect("a log").node_id;
+        let machine = imported(&disk, false).expect("imports");
+        let members = machine.membership().members.values().map(|member| (member.id, member.peer_urls.clone()));
+        assert_eq!(Vec::from_iter(members), [(own, vec![PEER.to_owned()])]);
+        assert_eq!((machine.position().term.get(), machine.conf_state()), (1, &voters(&[own.get()])));
+        assert!(machine.store().keys() > 0);
+    }
+}
+
+#[test]
+fn a_restore_by_etcdctl_3_4_is_refused_beside_another_log() {
+    let without_snap_file = restored();
+    let file = Path::new("/d/member/snap/0000000000000001-0000000000000001.snap");
+    without_snap_file.remove_file(file).expect("a good disk");
+    for (what, disk, index) in [
+        ("the log has writes", disk_of(&etcds_directory(1)), 1),
+        ("a restore of more members", restored(), 3),
+        ("no sign of a restore", without_snap_file, 1),
+    ] {
+        put_restored_by_3_4(&*disk, index, Some(7));
+        let refused = imported(&disk, false).map(drop);
+        assert!(matches!(cause(&refused), Some(ImportError::Mismatch { .. })), "{what}: {refused:?}");
+    }
 }
