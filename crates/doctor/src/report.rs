@@ -196,17 +196,26 @@ impl Verdict {
             status: self.status,
             summary: line(&self.summary),
             evidence,
-            fix: line(&self.fix),
+            fix: whole_line(&self.fix),
             command: self.command,
         }
     }
 }
 
-/// Turns a text into one escaped line of limited length, without credentials.
+/// Turns a text into one escaped line without credentials. This is for steps, of which a part may do harm.
+pub(super) fn whole_line(text: &str) -> String {
+    escape::line(&strip_user_info(text))
+}
+
+/// As [`whole_line`], with a limited length. A command in backquotes is kept whole, or left out.
 pub(super) fn line(text: &str) -> String {
     let text = strip_user_info(text);
     match text.char_indices().nth(MAX_LINE_CHARS) {
-        Some((end, _)) => escape::line(&text[..end]) + "...",
+        Some((end, _)) => {
+            let kept = &text[..end];
+            let open_command = kept.rfind('`').filter(|_| kept.matches('`').count() % 2 == 1);
+            escape::line(&kept[..open_command.unwrap_or(end)]) + "..."
+        }
         None => escape::line(text),
     }
 }

@@ -126,6 +126,14 @@ pub fn data(cluster: &Cluster) -> Option<Verdict> {
         return Some(verdict);
     }
     let dir = host.data_dir();
+    if host.local.data.is_from_dolmen && host.member.is_some_and(|member| member.is_etcd()) {
+        return Some(
+            host.fail(format!("runs etcd on {dir}, which has Dolmen's store: etcd may serve other data")).fix(
+                "Save a snapshot from it. Then stop it, and start Dolmen on that directory, which prints the ways to \
+             continue. To go back to etcd afterwards, convert the data with `dolmen utl export`.",
+            ),
+        );
+    }
     let (problem, other) = match host.other_data().find(|other| other.is_later_restore) {
         Some(other) => (format!("runs on {dir}, and not on the later restore in {}", other.dir), other),
         None => {

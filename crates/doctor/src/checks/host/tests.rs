@@ -475,6 +475,15 @@ fn two_sets_of_data_get_both_ways_out_with_the_members_flags() {
 }
 
 #[test]
+fn no_command_is_printed_in_part() {
+    let command = format!("`{}rm -r scratch`", "mv one other && ".repeat(100));
+    let text = format!("Run {command}.");
+    let finding = Verdict::fail(&text).evidence([&text]).fix(&text).finding("reach.local");
+    assert_eq!(finding.fix, text);
+    assert_eq!([&finding.summary, &finding.evidence[0]], ["Run ..."; 2]);
+}
+
+#[test]
 fn a_damaged_log_is_found_without_the_messages_of_a_start() {
     let folder = tempfile::tempdir().unwrap();
     for dir in ["member/store", "member/wal"] {
