@@ -3,10 +3,13 @@
 //! same member ids.
 
 mod kept;
+mod ledger;
 mod past;
+mod restores;
 mod state;
 mod swap;
 mod v2;
+mod ways_out;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -66,10 +69,19 @@ pub fn etcd34() -> Result<std::path::PathBuf> {
     Ok(past::etcd34()?.program)
 }
 
-/// Random databases; `kept`: features that those lack; `swap`; `past`: clusters whose members have changed; and `v2`.
+/// Random databases; `kept`: features that those lack; `swap`; `past`: clusters whose members have changed; `v2`;
+/// `restores` by each of etcd's tools; and the `ways-out` after etcd was started on Dolmen's files.
 pub fn tests() -> Vec<Test> {
     let (databases, pasts) = if options::QUICK.is_set() { (6, 6) } else { (50, 24) };
     let mut tests = vec![test("v2", |dolmen, tools, dir| v2::run(&release(OLDEST)?, dolmen, tools, dir))];
+    for (name, tool) in restores::TOOLS {
+        tests.push(test(&format!("restores::{name}"), move |dolmen, _, dir| restores::run(tool, dolmen, dir)));
+    }
+    for (name, log, etcd) in ways_out::CASES {
+        tests.push(test(&format!("ways-out::{name}"), move |dolmen, tools, dir| {
+            ways_out::run(log, etcd, dolmen, tools, dir)
+        }));
+    }
     for seed in 0..databases {
         tests.push(test(&format!("databases::{seed}"), move |dolmen, tools, dir| database(seed, dolmen, tools, dir)));
     }

@@ -35,6 +35,7 @@ pub enum GoBinary {
     Etcd37,
     /// The previous release, and the faster one.
     Etcd36,
+    Etcdutl36,
     /// A release that reads an explicitly empty `range_end` as "all keys from here on".
     Etcd3616,
     /// The newest 3.5.
@@ -98,6 +99,7 @@ impl GoBinary {
         match self {
             GoBinary::Etcd37 => ("etcd-3.7.5", "etcd37", BUILD, "go.etcd.io/etcd/server/v3"),
             GoBinary::Etcd36 => ("etcd-3.6.18", "etcd36", BUILD, "go.etcd.io/etcd/server/v3"),
+            GoBinary::Etcdutl36 => ("etcdutl-3.6.18", "etcd36", BUILD, "go.etcd.io/etcd/etcdutl/v3"),
             GoBinary::Etcd3616 => ("etcd-3.6.16", "etcd3616", BUILD, "go.etcd.io/etcd/server/v3"),
             GoBinary::Etcd35 => ("etcd-3.5.37", "etcd35", BUILD, "go.etcd.io/etcd/server/v3"),
             GoBinary::Etcdutl35 => ("etcdutl-3.5.37", "etcd35", BUILD, "go.etcd.io/etcd/etcdutl/v3"),
