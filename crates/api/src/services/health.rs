@@ -253,16 +253,13 @@ async fn first_failure(local: &Local, excluded: &BTreeSet<String>, serializable:
     if let Some(shortage) = shortage.filter(|_| !serializable && !excluded.contains("NOSPACE")) {
         return Some(HealthFailure { reason: "NOSPACE".into(), detail: Some(shortage.to_string()) });
     }
-    // Liveness probes ask with `serializable`, and must pass: a restart would not end the suspension.
+    // Liveness probes ask with `serializable`, and must pass: a restart would not end a suspension, nor repair a record.
     if let Some(cause) = local.server.suspension.cause().filter(|_| !serializable) {
         return Some(cause.to_string().into());
     }
     let current = conditions::current(&local.server);
-    let failing: &[Kind] = if serializable {
-        &[Kind::Damage]
-    } else {
-        &[Kind::Damage, Kind::NoLeader, Kind::WritesStalled, Kind::SyncStalled]
-    };
+    let failing: &[Kind] =
+        if serializable { &[] } else { &[Kind::Damage, Kind::NoLeader, Kind::WritesStalled, Kind::SyncStalled] };
     if let Some(found) = failing.iter().find_map(|kind| current.iter().find(|condition| condition.kind == *kind)) {
         return Some(if found.kind == Kind::NoLeader { NO_LEADER } else { &found.evidence }.to_owned().into());
     }

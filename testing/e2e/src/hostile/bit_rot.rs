@@ -142,6 +142,9 @@ fn alone(world: &World) -> Result {
     if cluster.is_healthy(0) || !world.ctl(client, &["endpoint", "status"])?.contains("DATA LOSS") {
         return Err("it calls itself well".to_owned());
     }
+    for liveness in ["/livez", "/health?serializable=true"] {
+        super::disk::probe(world, client, liveness, 200)?;
+    }
     if world.ctl(client, &["get", "a", "--print-value-only"])? != value("a") {
         return Err("what is well is not served".to_owned());
     }
