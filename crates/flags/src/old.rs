@@ -54,29 +54,18 @@ const RENAMED: &[&str] = &[
 
 const UNUSED: &str = "etcd does not use it any more";
 const NO_V2: &str = "the v2 API ended with etcd 3.6";
-const NO_V2_PROXY: &str = "the v2 proxy ended with etcd 3.6";
-const NO_V2_DISCOVERY: &str = "v2 discovery ended with etcd 3.7";
 
 const GONE: &[(&str, FlagKind, &str)] = &[
     ("cluster-active-size", FlagKind::Bool, UNUSED),
     ("cluster-remove-delay", FlagKind::Bool, UNUSED),
     ("cluster-sync-interval", FlagKind::Bool, UNUSED),
     ("config", FlagKind::Bool, UNUSED),
-    ("discovery", FlagKind::Text, NO_V2_DISCOVERY),
-    ("discovery-proxy", FlagKind::Text, NO_V2_DISCOVERY),
     ("enable-v2", FlagKind::Bool, NO_V2),
-    ("experimental-enable-v2v3", FlagKind::Text, NO_V2),
     ("force", FlagKind::Bool, UNUSED),
     ("max-result-buffer", FlagKind::Bool, UNUSED),
     ("max-retry-attempts", FlagKind::Bool, UNUSED),
     ("peer-election-timeout", FlagKind::Bool, UNUSED),
     ("peer-heartbeat-interval", FlagKind::Bool, UNUSED),
-    ("proxy", FlagKind::Text, NO_V2_PROXY),
-    ("proxy-dial-timeout", FlagKind::Text, NO_V2_PROXY),
-    ("proxy-failure-wait", FlagKind::Text, NO_V2_PROXY),
-    ("proxy-read-timeout", FlagKind::Text, NO_V2_PROXY),
-    ("proxy-refresh-interval", FlagKind::Text, NO_V2_PROXY),
-    ("proxy-write-timeout", FlagKind::Text, NO_V2_PROXY),
     ("retry-interval", FlagKind::Bool, UNUSED),
     ("snapshot", FlagKind::Bool, UNUSED),
     ("test.coverprofile", FlagKind::Bool, UNUSED),
@@ -139,8 +128,6 @@ impl Replacement {
             Self::Gone(_, UNUSED) => Ok(()),
             _ if self.kind() == FlagKind::Bool => parse_bool(value).map(|_| ()).map_err(|_| "parse error".into()),
             _ if name == "v2-deprecation" && !V2_STAGES.contains(&value) => Err(format!("invalid value {value:?}")),
-            // A member must not start in the place of a proxy: its clients would find no keys.
-            _ if name == "proxy" && value != "off" => Err(format!("{NO_V2_PROXY}; use `etcd grpc-proxy`")),
             _ => Ok(()),
         }
     }

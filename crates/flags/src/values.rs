@@ -83,8 +83,6 @@ pub struct Values {
     file: Option<String>,
     /// See [`drops_v2`]. A configuration file has no key for it, and so does not replace it.
     pub drops_v2: bool,
-    /// Whether `--discovery` names a service, which only a first start would ask.
-    pub has_v2_discovery: bool,
 }
 
 /// Variables that etcd reads without having a flag of that name.
@@ -256,7 +254,6 @@ impl Values {
                 }
             }
             Named::Old(Replacement::Gate(gate)) => self.old_gates.push(format!("{gate}={value}")),
-            Named::Old(Replacement::Gone(..)) if name == "discovery" => self.has_v2_discovery = !value.is_empty(),
             Named::Old(Replacement::Gone(..)) => self.drops_v2 |= drops_v2(name, &value),
         }
         if let Named::Old(now) = named {
@@ -590,15 +587,5 @@ mod tests {
         assert!(!values.is_given("backup-interval") && values.remarks()[0].contains(interval.0));
         assert!(with_environment(&["--backup-repo=/backups"], &[interval]).is_err());
         assert!(with_environment(&[], &[interval, ("ETCD_BACKUP_REPO", "/backups")]).is_err());
-    }
-
-    #[test]
-    fn flags_of_the_v2_proxy_are_accepted_unless_they_ask_for_a_proxy() {
-        let unused = ["--proxy", "off", "--proxy-failure-wait", "5000", "--experimental-enable-v2v3=", "--discovery="];
-        let values = parse(&unused).expect("as in etcd 3.5");
-        assert_eq!((values.remarks().len(), values.has_v2_discovery), (4, false));
-        for mode in ["--proxy=on", "--proxy=readonly"] {
-            assert!(matches!(parse(&[mode]), Err(FlagError::Usage(text)) if text.contains("grpc-proxy")), "{mode}");
-        }
     }
 }

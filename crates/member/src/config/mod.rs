@@ -473,9 +473,7 @@ fn initial_cluster(
     layout: &Layout,
 ) -> Result<BTreeMap<String, Vec<String>>, String> {
     let alone = || BTreeMap::from([(name.to_owned(), own.iter().map(ToString::to_string).collect())]);
-    let parsed = if values.has_v2_discovery {
-        Err("--discovery is not supported: use --initial-cluster, --discovery-srv or --discovery-endpoints".to_owned())
-    } else if values.is_given("initial-cluster") {
+    let parsed = if values.is_given("initial-cluster") {
         parse_initial_cluster(values.text("initial-cluster"))
     } else {
         Ok(alone())

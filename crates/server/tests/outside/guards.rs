@@ -30,7 +30,6 @@ fn a_mistake_in_the_initial_cluster_stops_only_a_first_start() {
         ("--initial-cluster=n", "expected name=url"),
         ("--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:1", "duplicate url"),
         ("--initial-cluster=a=http://", "host:port"),
-        ("--discovery=http://127.0.0.1:1/token", "--discovery-srv"),
     ];
     for (flag, error) in mistakes {
         let (code, log) = Start { flags: &[flag], ports, ..Start::on(&dir) }.spawn().ends();
@@ -49,13 +48,8 @@ fn a_mistake_in_the_initial_cluster_stops_only_a_first_start() {
 #[test]
 fn settings_that_etcd_3_5_serves_with_do_not_stop_a_start() {
     let cluster = Cluster::new();
-    let flags = &[
-        "--proxy=off",
-        "--v2-deprecation=not-yet",
-        "--discovery-fallback=proxy",
-        "--auto-compaction-mode=",
-        "--backup-keep=7",
-    ];
+    let flags =
+        &["--v2-deprecation=not-yet", "--discovery-fallback=proxy", "--auto-compaction-mode=", "--backup-keep=7"];
     let _server = serving(Start { flags, ports: Some(cluster.ports[0]), ..Start::on(&cluster.data(0)) });
     cluster.put(0, "k", "v");
 }
