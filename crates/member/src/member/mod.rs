@@ -12,6 +12,7 @@ mod wiring;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use dolmen_api::StartupProbeServer;
 use dolmen_datadir::Imported;
 use dolmen_env::{Disk, RealDisk};
 use dolmen_host::shadow_record::Registration;
@@ -22,7 +23,7 @@ use dolmen_types::hex_id;
 use self::running::{Ended, Mode, Parts};
 use self::startup_ports::StartupPorts;
 use crate::config::Config;
-use crate::ports::Ports;
+use crate::ports::{HeldPorts, Ports};
 use crate::process::failure::{self, Failure};
 use crate::process::memory;
 use crate::process::shutdown::{self, Signals};
@@ -140,7 +141,10 @@ async fn serve_plain(
         identified = identified => identified?,
         kind = signals.next() => return Ok(End::Exit(shutdown::not_started(kind))),
     };
-    let ended = serve_member(config, storage, ports, signals, Mode::Plain, (identity, None)).await?;
+    announce_start(config, &identity);
+    let StartupPorts { peer, clients, probes, secrets, connection_limits } = ports;
+    let parts = Parts::start(config, storage, identity, peer, (secrets, connection_limits), Mode::Plain).await?;
+    let ended = serve_member(config, storage, parts, (probes, clients), signals, None).await;
     if ended.have_files_returned {
         return Ok(End::FilesReturned);
     }
@@ -159,17 +163,19 @@ async fn serve_as_pod(
         identified = statefulset::start::identify(&pod, config, &ports.peer, &ports.secrets) => identified,
         kind = signals.next() => return Ok(End::Exit(shutdown::not_started(kind))),
     };
-    let ended = async { serve_member(config, storage, ports, signals, Mode::Pod(pod.clone()), identified?).await };
-    let Ended { outcome, signal, restart, have_files_returned } = match ended.await {
-        Ok(ended) => ended,
-        // The pod stays alive and unready, and then tries again.
-        Err(failure) => {
-            return tokio::select! {
-                () = exit::pause_after(&pod, &failure) => Err(exit::restart()),
-                kind = signals.next() => Ok(End::Exit(shutdown::not_started(kind))),
-            };
-        }
+    let (identity, restored) = match identified {
+        Ok(identified) => identified,
+        Err(failure) => return try_again_later(&pod, &failure, signals).await,
     };
+    announce_start(config, &identity);
+    let StartupPorts { peer, clients, probes, secrets, connection_limits } = ports;
+    let mode = Mode::Pod(pod.clone());
+    let parts = match Parts::start(config, storage, identity, peer, (secrets, connection_limits), mode).await {
+        Ok(parts) => parts,
+        Err(failure) => return try_again_later(&pod, &failure, signals).await,
+    };
+    let Ended { outcome, signal, restart, have_files_returned } =
+        serve_member(config, storage, parts, (probes, clients), signals, restored).await;
     if have_files_returned {
         return Ok(End::FilesReturned);
     }
@@ -188,19 +194,23 @@ async fn serve_as_pod(
     }
 }
 
+/// Ends the failed start of a pod. The caller keeps its ports open, so that it stays alive and unready until then.
+async fn try_again_later(pod: &Pod, failure: &Failure, signals: &mut Signals) -> Result<End, Failure> {
+    tokio::select! {
+        () = exit::pause_after(pod, failure) => Err(exit::restart()),
+        kind = signals.next() => Ok(End::Exit(shutdown::not_started(kind))),
+    }
+}
+
 /// Runs a plain member or a pod until it ends. `restored`: the files of etcd that it has written itself, and imported.
 async fn serve_member(
     config: &Config,
     storage: &Storage,
-    ports: StartupPorts,
+    parts: Parts,
+    (probes, clients): (StartupProbeServer, HeldPorts),
     signals: &mut Signals,
-    mode: Mode,
-    (identity, restored): (Identity, Option<Imported>),
-) -> Result<Ended, Failure> {
-    poll::WAITING.set(&[Kind::Starting], []);
-    log_start(config, &identity);
-    let StartupPorts { peer, clients, probes, secrets, connection_limits } = ports;
-    let parts = Parts::start(config, storage, identity, peer, (secrets, connection_limits), mode).await?;
+    restored: Option<Imported>,
+) -> Ended {
     probes.hand_over(&parts.edge).await;
     clients.gate.attach(&parts.edge);
     let serves = async |parts: &Parts| {
@@ -217,7 +227,7 @@ async fn serve_member(
     if !ended.have_files_returned {
         storage.release_anchors();
     }
-    Ok(ended)
+    ended
 }
 
 /// A shadow of an etcd cluster.
@@ -262,6 +272,12 @@ async fn serve_as_shadow(
     let is_abandoned = shadow.abandon(&storage.layout).await;
     let code = ended?.map_or(ExitCode::SUCCESS, |ended| shutdown::report(&config.name, ended.outcome, ended.signal));
     Ok(End::Exit(if is_abandoned { ExitCode::FAILURE } else { code }))
+}
+
+/// Ends the condition of a member that waits for others, and logs who it is.
+fn announce_start(config: &Config, identity: &Identity) {
+    poll::WAITING.set(&[Kind::Starting], []);
+    log_start(config, identity);
 }
 
 fn log_start(config: &Config, identity: &Identity) {
