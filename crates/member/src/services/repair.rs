@@ -97,8 +97,8 @@ async fn repair_segment(services: &Services, revision: Revision) -> Result<(), S
     for (at, lost) in damaged {
         let Some(lost) = lost else {
             return Err(
-                "its segment's footer is damaged as well: remove this member from its cluster, and add it again with \
-                        an empty directory"
+                "its segment's footer is damaged as well: replace this member if the others have a quorum, or else restore \
+                 a backup"
                     .to_owned(),
             );
         };
