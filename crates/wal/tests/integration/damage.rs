@@ -295,7 +295,7 @@ fn swapped_stale_and_missing_pieces_are_refused() {
 
 /// The data loss that this design prevents: after one damaged length, etcd was seen to treat the rest as unwritten.
 #[test]
-fn the_refusal_says_where_and_what_to_do() {
+fn the_refusal_says_where_the_damage_is() {
     let (disk, _) = build(true);
     let path = segments(&disk).remove(0);
     let (offsets, _) = frames(&disk, 0);
