@@ -194,8 +194,12 @@ async fn archive_round(worker: &Arc<RepositoryWorker>) -> Result<(), WorkerError
     };
     let (known, pinned) = pinned.await.inspect_err(|error: &WorkerError| worker.report_archive_failure(error))?;
     let writing = worker.clone();
-    let outcome =
-        on_normal_thread(move || Ok::<_, WorkerError>(writing.archive(&pinned, known.as_ref(), false))).await?;
+    let outcome = on_normal_thread(move || {
+        // Only a new writer may have to compare the keys with those in the repository.
+        pinned.release_index(known.is_some());
+        Ok::<_, WorkerError>(writing.archive(&pinned, known.as_ref(), false))
+    })
+    .await?;
     if worker.record_attempt(outcome, begun, is_early) { worker.clone().make_if_idle().await } else { Ok(()) }
 }
 

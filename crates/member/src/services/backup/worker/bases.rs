@@ -31,6 +31,7 @@ impl RepositoryWorker {
             let begin = Instant::now();
             let made = known.and_then(|known| {
                 let pinned = pinned?;
+                pinned.release_index(true);
                 if !self.rpo.is_zero() {
                     self.archive_before_base(&pinned, &known);
                 }

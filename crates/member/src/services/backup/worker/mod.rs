@@ -177,6 +177,18 @@ pub(in crate::services) struct Pinned {
     is_confirmed: bool,
 }
 
+impl Pinned {
+    /// Lets compactions free space while a repository is slow or hangs. If the keys are needed, and not only their changes,
+    /// this visits the whole index.
+    pub(in crate::services) fn release_index(&self, needs_keys: bool) {
+        if needs_keys {
+            let _reading_them_fails_too = self.source.list_keys();
+        } else {
+            self.source.omit_keys();
+        }
+    }
+}
+
 impl RepositoryWorker {
     pub(super) fn new(
         url: String,

@@ -31,6 +31,7 @@ impl RepositoryWorker {
             let known = on_thread(move || asked.known()).await?;
             let (pinned, asked) = (self.pinned().await?, self.clone());
             on_thread(move || {
+                pinned.release_index(true);
                 let generation = asked.repository()?.continued_generation(&known, &asked.live(&pinned))?;
                 asked.set_generation(&pinned, generation);
                 asked.find_newest()?;
