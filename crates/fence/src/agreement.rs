@@ -117,7 +117,7 @@ impl Monitor {
     }
 
     fn compare_points(&mut self, node: &Handle, theirs: &[(MemberId, ChainReport)]) -> Vec<Action> {
-        let mut actions = Vec::from_iter(self.explain_withheld(node.take_denied_snapshots()));
+        let mut actions = self.handle_denied(node.take_denied_snapshots());
         self.has_asked = true;
         let (voters, own) = (Voters::of(node), node.chain());
         let points = Points { voters: &voters, own: &own, theirs };
@@ -186,6 +186,16 @@ impl Monitor {
         actions
     }
 
+    /// Takes the members that were denied a snapshot since the last round.
+    fn handle_denied(&mut self, denied: Vec<MemberId>) -> Vec<Action> {
+        let mut actions = Vec::from_iter(self.explain_withheld(denied));
+        // Nothing confirms this member before one of those has caught up, so a rolling upgrade would wait for ever.
+        if let Some((denied, Doubt::Unconfirmed(majority))) = &self.withheld {
+            actions.push(Action::HandOver(majority.iter().copied().filter(|id| !denied.contains(id)).collect()));
+        }
+        actions
+    }
+
     /// Says why snapshots were withheld from `denied` since the last round, unless that was said then.
     fn explain_withheld(&mut self, denied: Vec<MemberId>) -> Option<Action> {
         let doubt = match &self.fence {
@@ -238,6 +248,17 @@ mod tests {
                 monitor.note(subject, Outcome::Same(2));
                 assert!(!resumes(&mut monitor, true), "{order:?}");
             }
+        }
+    }
+
+    #[test]
+    fn an_unconfirmed_leader_hands_over_to_a_member_that_can_send_the_snapshot() {
+        let mut monitor = Monitor { has_asked: true, ..Monitor::default() };
+        monitor.guard.suspected_by = named([2, 3]);
+        assert!(monitor.handle_denied(named([])).is_empty());
+        for _round in 0..2 {
+            let actions = monitor.handle_denied(named([2]));
+            assert!(matches!(actions.last(), Some(Action::HandOver(to)) if *to == named([3])), "{actions:?}");
         }
     }
 

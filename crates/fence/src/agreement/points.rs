@@ -90,10 +90,10 @@ impl Points<'_> {
         if self.covers_founding() { self.hashes().map(|outcome| outcome.doubts_own()) } else { Some(false) }
     }
 
-    /// The members with another hash of the founding, if they are a majority and no leases and users could be compared.
+    /// The members with another hash of the founding, if they are a majority and nobody confirms the leases and users.
     /// `None` if there is nothing new to tell by.
     pub(super) fn suspected_by(&self) -> Option<Vec<MemberId>> {
-        if !self.covers_founding() || self.tables().is_some() {
+        if !self.covers_founding() || self.tables().is_some_and(|outcome| !outcome.doubts_own()) {
             return Some(Vec::new());
         }
         match self.hashes()? {
@@ -213,13 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_with_another_hash_of_the_founding_raises_suspicion_until_tables_are_compared() {
+    fn a_majority_with_another_hash_of_the_founding_raises_suspicion_until_the_tables_agree() {
         let suspected_by = |theirs: [ChainReport; 2]| {
             let theirs: Vec<_> = named([2, 3]).into_iter().zip(theirs).collect();
             Points { voters: &voters(3), own: &own(0, 7, Some(1)), theirs: &theirs }.suspected_by()
         };
         assert_eq!(suspected_by([earlier_release(8), earlier_release(8)]), Some(named([2, 3])));
         assert_eq!(suspected_by([earlier_release(8), ChainReport::default()]), None, "it stays as it is");
+        assert_eq!(suspected_by([earlier_release(8), upgraded(0, 8, Some(2))]), Some(named([2, 3])));
         assert_eq!(suspected_by([earlier_release(8), upgraded(0, 8, Some(1))]), Some(vec![]));
     }
 

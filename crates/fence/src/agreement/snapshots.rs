@@ -37,7 +37,7 @@ impl SnapshotGuard {
                 _ => &[],
             });
             self.disputed_by = differing.copied().collect();
-            self.is_verified = self.disputed_by.is_empty();
+            self.is_verified = self.disputed_by.is_empty() && self.suspected_by.is_empty();
         }
         self.disputed_by.iter().chain(&self.suspected_by).any(|id| voters.others.contains(id))
     }
@@ -75,5 +75,7 @@ mod tests {
         let mut guard = SnapshotGuard { suspected_by: named([2, 3]), ..SnapshotGuard::default() };
         assert!(guard.withholds(&voters(3), &[&Outcome::Same(2)]));
         assert_eq!(guard.doubt(), Doubt::Unconfirmed(named([2, 3])));
+        assert!(guard.withholds(&voters(3), &[&Outcome::Same(2), &Outcome::Split(named([2]))]));
+        assert_eq!(guard.doubt(), Doubt::DiffersFrom(named([2])));
     }
 }

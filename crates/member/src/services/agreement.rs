@@ -4,7 +4,7 @@
 //! members have reached as well: this is cheap and covers leases and members, but only works between Dolmen members
 //! whose hashes began at the same index. Second, the revision at such an index, which finds members that apply the same
 //! entries to different data. Third, `HashKV`, at the same revision and compact revision: this covers stored keys and
-//! works with every member, including etcd members, but reads the whole index, so it may take at most a hundredth of
+//! also works with members of etcd 3.6 and later, but reads the whole index, so it may take at most a hundredth of
 //! the time, except to confirm a difference.
 //!
 //! A store of an earlier release may have a running hash that differs between right members. Until that is reset, leases
@@ -126,7 +126,7 @@ fn log_withheld(members: &[MemberId], doubt: &Doubt) {
         Doubt::Unconfirmed(others) => tracing::warn!(
             members = shown(members),
             differs_from = shown(others),
-            remedy = "transfer leadership to one of the members in differs_from, or upgrade one of them",
+            remedy = "none is needed: this member transfers leadership to one of the members in differs_from",
             "withholding a snapshot: a majority runs an earlier release and has another hash of applied entries, so \
              this member's leases and users are not confirmed yet"
         ),
