@@ -65,8 +65,8 @@ pub struct Tls {
     pub cert_file: Option<PathBuf>,
     /// PEM file of the private key for `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// The name to verify in the server's certificate; `None`: the endpoint's host. `+NAME` accepts both that host and
-    /// `NAME`.
+    /// The name to verify in the server's certificate; `None`: the endpoint's host. `+DOMAIN` accepts that domain, and
+    /// the endpoint's host if it is in the domain.
     pub server_name: Option<String>,
     /// Accepts any certificate. The connection is encrypted, but the server is not authenticated.
     pub skip_verify: bool,
@@ -75,11 +75,11 @@ pub struct Tls {
 impl Tls {
     /// The name that replaces the endpoint's host in the handshake.
     pub(crate) fn only_name(&self) -> Option<&str> {
-        self.server_name.as_deref().filter(|name| !name.is_empty() && self.other_name().is_none())
+        self.server_name.as_deref().filter(|name| !name.is_empty() && self.domain().is_none())
     }
 
-    /// The name that a certificate may have in place of the endpoint's host.
-    pub(crate) fn other_name(&self) -> Option<&str> {
+    /// The domain in whose DNS records the endpoints were found.
+    pub(crate) fn domain(&self) -> Option<&str> {
         self.server_name.as_deref()?.strip_prefix('+')
     }
 }

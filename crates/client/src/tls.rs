@@ -28,7 +28,7 @@ fn config_with(tls: &Tls, identity: Option<Identity>) -> Result<ClientConfig, Er
         Arc::new(AnyServer::new(&provider))
     } else {
         let trust = Trust::lenient(trusted(tls.ca_file.as_deref())?);
-        Arc::new(ServerVerifier::new(trust, &provider, Allowed::All).with_other_name(tls.other_name()))
+        Arc::new(ServerVerifier::new(trust, &provider, Allowed::All).with_domain(tls.domain()))
     };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -219,19 +219,29 @@ pub struct ServerVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     trust: Trust,
     allowed: Allowed,
-    other_name: Option<String>,
+    domain: Option<String>,
 }
 
 impl ServerVerifier {
     /// Accepts servers that `trust` and `allowed` admit; without any trusted certificate, none.
     pub fn new(trust: Trust, provider: &Arc<CryptoProvider>, allowed: Allowed) -> Self {
-        Self { algorithms: provider.signature_verification_algorithms, trust, allowed, other_name: None }
+        Self { algorithms: provider.signature_verification_algorithms, trust, allowed, domain: None }
     }
 
-    /// Also accepts a certificate that has this name in place of the server's.
+    /// For a server that was found in the DNS records of a domain. Its certificate must name the domain, or its host if
+    /// that is in the domain: a forged record could name any other host, with a valid certificate for that one.
     #[must_use]
-    pub fn with_other_name(self, name: Option<&str>) -> Self {
-        Self { other_name: name.map(str::to_owned), ..self }
+    pub fn with_domain(self, domain: Option<&str>) -> Self {
+        Self { domain: domain.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase()), ..self }
+    }
+
+    fn check_name(&self, certificate: &Certificate, host: &ServerName<'_>) -> Result<(), CertificateError> {
+        let Some(domain) = self.domain.as_deref() else { return check_name(certificate, host) };
+        let is_in_domain = host.to_str().trim_end_matches('.').to_ascii_lowercase().ends_with(&format!(".{domain}"));
+        if is_in_domain && !certificate.is_valid_for(domain) {
+            return check_name(certificate, host);
+        }
+        check_name(certificate, &ServerName::try_from(domain).map_err(|_| CertificateError::NotValidForName)?)
     }
 }
 
@@ -246,9 +256,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(end_entity)?;
         chain::check_alone(&certificate, now)?;
-        if !self.other_name.as_deref().is_some_and(|name| certificate.is_valid_for(name)) {
-            check_name(&certificate, server_name)?;
-        }
+        self.check_name(&certificate, server_name)?;
         self.trust.check_chain(&certificate, intermediates, SERVER_AUTH, now)?;
         self.allowed.check(&certificate)?;
         Ok(ServerCertVerified::assertion())

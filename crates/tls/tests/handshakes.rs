@@ -399,6 +399,26 @@ fn a_ca_certificate_is_accepted_if_a_trusted_ca_has_signed_it() {
     assert_eq!(judge(&[short], &below, &[shown]), "too many intermediates for path length constraint");
 }
 
+#[test]
+fn a_server_from_the_records_of_a_domain_must_name_the_domain_or_a_host_in_it() {
+    let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
+    for (host, named, is_accepted) in [
+        ("m1.store.test", "m1.store.test", true),
+        ("m1.store.test", "store.test", true),
+        ("m1.store.test", "m2.store.test", false),
+        ("other.test", "store.test", true),
+        ("other.test", "other.test", false),
+        ("my-store.test", "my-store.test", false),
+    ] {
+        let params = CertificateParams::new([named.to_owned()]).expect("a name");
+        let shown = params.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate").der().clone();
+        let verifier = ServerVerifier::new(trust(&shown), &Arc::new(provider()), Allowed::All);
+        let host_name = ServerName::try_from(host).expect("a name");
+        let verdict = verifier.with_domain(Some("Store.test.")).verify_server_cert(&shown, &[], &host_name, &[], now);
+        assert_eq!(verdict.is_ok(), is_accepted, "{host} as {named}: {verdict:?}");
+    }
+}
+
 /// The result of verifying a chain, as client and as server: empty on success, or the error without Go's prefix.
 fn judge(trusted: &[CertificateDer<'static>], shown: &CertificateDer<'_>, between: &[CertificateDer<'_>]) -> String {
     let (trust, provider) = (Trust::lenient(trusted.to_vec()), Arc::new(provider()));

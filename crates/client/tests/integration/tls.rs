@@ -138,11 +138,11 @@ async fn the_name_must_be_in_the_certificate() {
 }
 
 #[tokio::test]
-async fn a_name_after_a_plus_is_accepted_beside_the_host() {
+async fn a_domain_after_a_plus_is_accepted_but_no_host_outside_it() {
     let (authority, stranger) = (Authority::new(), Authority::new());
     let tls = Tls { server_name: Some("+a.example".to_owned()), ..ca(authority.path("ca.pem")).unwrap() };
     for (issuer, name, is_accepted) in [
-        (&authority, "127.0.0.1", true),
+        (&authority, "127.0.0.1", false),
         (&authority, "a.example", true),
         (&authority, "b.example", false),
         (&stranger, "a.example", false),
