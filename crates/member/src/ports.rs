@@ -317,13 +317,15 @@ fn secrets(config: &Config) -> Result<TlsConfigs, String> {
 }
 
 /// The settings for dialling `https` members. The stored member list may have such URLs although no flag has one, as while
-/// a cluster turns TLS on. But only if the flags name another member with one does a failure prevent the start.
+/// a cluster turns TLS on. A failure prevents the start only if they are known to be needed, or a named file is at fault.
 fn peer_client(config: &Config, mut peer: TlsInfo) -> Result<Option<ClientTls>, String> {
     let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
-    let is_needed = others.flat_map(|(_, urls)| urls).any(|url| url.starts_with("https"))
-        || config.discovery.is_some() && !peer.is_empty();
-    let has_files = !peer.is_empty() || peer.trusted_ca_file.is_some();
     let advertises_tls = config.advertise_peer.iter().any(|url| url.scheme.is_tls());
+    // A forced start asks the stored members whether they still run.
+    let is_needed = others.flat_map(|(_, urls)| urls).any(|url| url.starts_with("https"))
+        || config.discovery.is_some() && !peer.is_empty()
+        || advertises_tls && (config.force_new_cluster || peer.trusted_ca_file.is_some());
+    let has_files = !peer.is_empty() || peer.trusted_ca_file.is_some();
     if !(is_needed || has_files || advertises_tls || config.peer_auto_tls) {
         return Ok(None);
     }

@@ -35,14 +35,15 @@ pub async fn check(
         let is_last = Instant::now() >= until;
         let found = ask_all(client, &asked, None, true).await;
         let runs = |found: &Result<Answer, NoAnswer>| match found {
-            Ok(Answer::Running(roster)) => roster.cluster_id == own.cluster_id,
+            // A serving cluster with another id may be this one after a restore.
+            Ok(Answer::Running(roster)) => roster.confirmed || roster.cluster_id == own.cluster_id,
             Ok(Answer::Newcomer { .. }) => false,
             // A member that is still starting may turn out to have no data, so it only counts in the last round.
             Err(error) => is_last && *error == NoAnswer::Starting,
         };
         let running: Vec<&Member> =
             others.iter().zip(&found).filter(|(_, found)| runs(found)).map(|(member, _)| *member).collect();
-        let serves = found.iter().any(|found| runs(found) && matches!(found, Ok(Answer::Running(it)) if it.confirmed));
+        let serves = found.iter().any(|found| matches!(found, Ok(Answer::Running(roster)) if roster.confirmed));
         if serves || completes_quorum(own.member_id, known, &running) {
             break running;
         }

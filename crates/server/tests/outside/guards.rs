@@ -82,8 +82,14 @@ fn a_sole_member_starts_without_any_trusted_ca_for_peers() {
     command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     command.arg("--peer-cert-file").arg(fixtures.join("cert.pem")).arg("--peer-key-file").arg(fixtures.join("key.pem"));
-    let _process = dolmen_harness::process::Process::spawn(&mut command, &cluster.path("log")).expect("it starts");
+    let process = dolmen_harness::process::Process::spawn(&mut command, &cluster.path("log")).expect("it starts");
     cluster.put(0, "k", "v");
+    drop(process);
+
+    // It could not ask whether other members still run.
+    let forced = command.arg("--force-new-cluster");
+    let mut process = dolmen_harness::process::Process::spawn(forced, &cluster.path("log")).expect("it starts");
+    assert_eq!(wait_for("its exit", || process.exit_status()).code(), Some(1));
 }
 
 #[test]
@@ -188,14 +194,16 @@ fn a_forced_copy_of_a_running_member_is_told_to_branch() {
 }
 
 #[test]
-fn another_cluster_at_the_old_addresses_does_not_prevent_a_forced_start() {
+fn a_forced_start_is_refused_until_another_cluster_at_the_old_addresses_has_stopped() {
     let cluster = Cluster::new();
     let servers = cluster.start([0, 1]);
     cluster.put(0, "k", "old");
     stop(servers);
-    let _other = serving(Start { ports: Some(cluster.ports[1]), ..Start::on(&cluster.path("other")) });
+    let mut other = serving(Start { ports: Some(cluster.ports[1]), ..Start::on(&cluster.path("other")) });
+    let (code, log) = cluster.spawn(0, &["--force-new-cluster"]).ends();
+    assert!(code == 1 && log.contains("stop them first"), "{code}: {log}");
+    other.stop();
     let mut forced = cluster.spawn(0, &["--force-new-cluster"]);
     forced.wait_until_ready();
     assert_eq!(cluster.get(0, "k").as_deref(), Ok("old"));
-    assert_eq!(cluster.get(1, "k").as_deref(), Ok(""));
 }
