@@ -100,7 +100,13 @@ pub fn report(name: &str, outcome: Outcome, stopped_by: Option<SignalKind>) -> E
             ExitCode::SUCCESS
         }
         Some(Ok(StopReason::Fatal(error))) => {
-            tracing::error!(error, "the state machine cannot continue; restore this member from its peers or a backup");
+            let remedy = "keep its data directory. If the other members have a quorum, run `etcdctl member remove` and \
+                          `etcdctl member add` for it, and start it on a new directory; otherwise restore a backup";
+            tracing::error!(
+                error,
+                remedy,
+                "the state machine cannot continue; restore this member from its peers or a backup"
+            );
             ExitCode::from(EXIT_DATA)
         }
         // It was logged when it happened.
