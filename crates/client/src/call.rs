@@ -1,6 +1,9 @@
 //! How a call is made: connection, token, deadline and retries.
 
+mod leader;
+
 use std::hash::{BuildHasher, Hasher};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +16,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::leader::LeaderTimeout;
 use crate::config::{Config, DEFAULT_MAX_RECV_BYTES, DEFAULT_MAX_REQUEST_BYTES};
 use crate::dial::{Connection, Peer, Settings};
 use crate::error::{Error, text};
@@ -50,6 +54,7 @@ pub(crate) struct Core {
     /// How long a call without a deadline waits for a connection.
     patience: Option<Duration>,
     require_leader: bool,
+    leader_timeout: Option<Arc<LeaderTimeout>>,
     /// The only endpoint must get neither password nor token: see [`Config::withholds_login`].
     withholds_login: bool,
     slot: Arc<Slot>,
@@ -116,6 +121,7 @@ impl Core {
             timeout: None,
             patience: None,
             require_leader: false,
+            leader_timeout: None,
             withholds_login: false,
             slot,
             uses: Credentials::All,
@@ -174,6 +180,11 @@ impl Core {
         Core { require_leader: true, ..self.clone() }
     }
 
+    /// Bounds how long calls wait while no endpoint has a leader.
+    pub fn with_leader_timeout(&self, limit: Duration) -> Core {
+        Core { leader_timeout: Some(Arc::new(LeaderTimeout::new(limit))), ..self.clone() }
+    }
+
     /// Makes a call with one request and one response.
     pub async fn unary<Q, R>(&self, path: &'static str, request: &Q, retry: Retry) -> Result<R, Error>
     where
@@ -182,7 +193,7 @@ impl Core {
     {
         let frame = frame(request, self.shared.config.max_request_bytes)
             .inspect_err(|error| self.log_failed_attempt(path, 0, &Failure::new(error.clone(), None)))?;
-        let answer = self.call(path, frame, retry, true, None).await?;
+        let answer = self.unless_leaderless(path, pin!(self.call(path, frame, retry, true, None))).await?;
         decode(answer)
     }
 
@@ -190,7 +201,7 @@ impl Core {
     pub async fn unary_encoded(&self, path: &'static str, request: &[u8]) -> Result<Bytes, Error> {
         let mut frame = begin_frame(request.len(), self.shared.config.max_request_bytes)?;
         frame.extend_from_slice(request);
-        self.call(path, frame.freeze(), Retry::Once, true, None).await
+        self.unless_leaderless(path, pin!(self.call(path, frame.freeze(), Retry::Once, true, None))).await
     }
 
     /// As [`Core::unary`], but streams the response into `intake` as it arrives. Its content is valid only if this
@@ -204,7 +215,7 @@ impl Core {
     ) -> Result<(), Error> {
         let frame = frame(request, self.shared.config.max_request_bytes)
             .inspect_err(|error| self.log_failed_attempt(path, 0, &Failure::new(error.clone(), None)))?;
-        self.call(path, frame, retry, true, Some(intake)).await.map(|_| ())
+        self.unless_leaderless(path, pin!(self.call(path, frame, retry, true, Some(intake)))).await.map(|_| ())
     }
 
     /// Makes a call and retries it while that is allowed. `renew`: replace a rejected token. With an `intake`, which
@@ -377,6 +388,15 @@ impl Core {
         R: Message + Default,
     {
         let frame = frame(request, self.shared.config.max_request_bytes)?;
+        self.unless_leaderless(path, pin!(self.begin_stream(path, frame))).await
+    }
+
+    /// Sends the request until the first response arrives.
+    async fn begin_stream<R: Message + Default>(
+        &self,
+        path: &'static str,
+        frame: Bytes,
+    ) -> Result<Streaming<R>, Error> {
         let deadline = self.deadline();
         let mut attempt = 0;
         loop {

@@ -315,6 +315,13 @@ impl Client {
         Client { core: self.core.with_require_leader() }
     }
 
+    /// This client, where calls about keys, users, history and space fail with `etcdserver: no leader` once no endpoint has
+    /// had a leader for `limit`, or if they reach their own time limit meanwhile. While there is a leader, they may take
+    /// any time. A stream is not limited after its first message. A write that fails so may still take effect.
+    pub fn with_leader_timeout(&self, limit: Duration) -> Client {
+        Client { core: self.core.with_leader_timeout(limit) }
+    }
+
     /// Reads a key, or with options a range of keys.
     pub fn get(&self, key: impl Into<Bytes>) -> Get<&Client> {
         Get::new(key).on(self)

@@ -28,7 +28,7 @@ pub enum Limit {
     /// `--command-timeout`, also from `ETCDCTL_COMMAND_TIMEOUT`: etcdctl ignores the variable in the commands that
     /// start their timeout before reading it (`get`, `put`, `del`, `lease grant`, `lease revoke`).
     Command,
-    /// `--command-timeout` if set, otherwise no limit once there is a connection.
+    /// `--command-timeout` if set, otherwise no limit while there is a connection and a leader.
     IfGiven,
     /// No limit.
     None,
@@ -73,6 +73,8 @@ pub struct Options {
     pub command_timeout: Duration,
     /// Whether `--command-timeout` was set, by flag or environment.
     pub command_timeout_given: bool,
+    /// Whether the command is one that etcdctl does not have.
+    pub is_own_command: bool,
     pub keepalive_time: Duration,
     pub keepalive_timeout: Duration,
     /// Size limit in bytes; 0: the default.
@@ -187,6 +189,7 @@ impl Destination {
             dial_timeout_given: call.changed("dial-timeout"),
             command_timeout: duration(call, "command-timeout"),
             command_timeout_given: call.changed("command-timeout"),
+            is_own_command: call.is_own(),
             keepalive_time: duration(call, "keepalive-time"),
             keepalive_timeout: duration(call, "keepalive-timeout"),
             max_request_bytes: call.int("max-request-bytes"),
@@ -209,12 +212,16 @@ impl Options {
         destination.options(destination.call.text("write-out"))
     }
 
-    /// Connects to the endpoints with the given time limit.
+    /// Connects to the endpoints with the given time limit. What etcdctl does not have also ends once there has been no
+    /// leader for `--command-timeout`, and gives that as the cause.
     ///
     /// # Errors
     /// As [`connect`](Self::connect).
     pub async fn link(self, limit: Limit) -> Result<Link, Failure> {
-        let client = self.connect().await?;
+        let mut client = self.connect().await?;
+        if self.is_own_command || limit == Limit::IfGiven {
+            client = client.with_leader_timeout(self.command_timeout);
+        }
         let (client, limit) = match limit {
             Limit::Command => (client, Some(self.command_timeout)),
             Limit::IfGiven if self.command_timeout_given => (client, Some(self.command_timeout)),

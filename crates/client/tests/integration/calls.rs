@@ -425,3 +425,56 @@ async fn a_lease_is_renewed_until_it_is_gone() {
     let error = client.lease_keep_alive_once(5).await.unwrap_err();
     assert!(error.is(text::LEASE_NOT_FOUND), "{error}");
 }
+
+/// A member whose reads take `read_time`, and that has no leader for its first `leaderless_probes` probes.
+async fn slow_member(read_time: Duration, leaderless_probes: usize) -> Fake {
+    Fake::start(move |call: Call| async move {
+        if !call.path.ends_with("/MemberList") {
+            tokio::time::sleep(read_time).await;
+            call.reply(&pb::RangeResponse::default());
+        } else if call.header("hasleader") == "true" && call.number < leaderless_probes {
+            call.end(Code::Unavailable, text::NO_LEADER);
+        } else {
+            call.reply(&pb::MemberListResponse::default());
+        }
+    })
+    .await
+}
+
+const FOR_EVER: Duration = Duration::from_secs(3600);
+
+#[tokio::test]
+async fn calls_end_without_a_leader_and_only_the_first_waits_for_one() {
+    let (member, mut gone) = (slow_member(FOR_EVER, usize::MAX).await, Fake::start(answer).await);
+    gone.stop().await;
+    let client = Client::connect(Config::new([gone.address.to_string(), member.address.to_string()])).await.unwrap();
+    let client = client.with_leader_timeout(Duration::from_secs(2));
+    assert!(client.get("a").await.unwrap_err().is(text::NO_LEADER));
+    let probes = member.count("/MemberList");
+    assert!(client.history_changes(Default::default()).await.err().unwrap().is(text::NO_LEADER));
+    assert_eq!(member.count("/MemberList"), probes + 1);
+}
+
+#[tokio::test]
+async fn a_timeout_without_a_leader_has_that_as_its_cause() {
+    let member = slow_member(FOR_EVER, usize::MAX).await;
+    let client = member.client().await.with_timeout(Some(Duration::from_secs(4))).with_leader_timeout(FOR_EVER);
+    assert!(client.get("a").await.unwrap_err().is(text::NO_LEADER));
+}
+
+#[tokio::test]
+async fn a_slow_call_outlasts_an_election_and_an_endpoint_without_a_leader() {
+    let read_time = Duration::from_secs(5);
+    let (electing, cut_off) = (slow_member(read_time, 1).await, slow_member(read_time, usize::MAX).await);
+    let config = Config::new([electing.address.to_string(), cut_off.address.to_string()]);
+    let client = Client::connect(config).await.unwrap().with_leader_timeout(Duration::from_secs(3));
+    client.get("a").await.unwrap();
+    assert!(cut_off.count("/MemberList") > 1);
+}
+
+#[tokio::test]
+async fn a_call_that_needs_no_quorum_goes_on_without_a_leader() {
+    let member = slow_member(Duration::from_secs(2), usize::MAX).await;
+    let client = member.client().await.with_leader_timeout(Duration::ZERO);
+    client.backup_verify(Default::default()).await.unwrap();
+}

@@ -78,6 +78,7 @@ fn destination_options(call: &Call, destination: &str) -> Result<Options, Failur
         command_timeout: connect::duration(call, "command-timeout"),
         dial_timeout_given: call.changed("dial-timeout"),
         command_timeout_given: call.changed("command-timeout"),
+        is_own_command: false,
         keepalive_time: connect::duration(call, "keepalive-time"),
         keepalive_timeout: connect::duration(call, "keepalive-timeout"),
         max_request_bytes: call.int("max-request-bytes"),

@@ -125,6 +125,7 @@ impl<'a> Members<'a> {
             command_timeout: nanoseconds(s.command_timeout),
             dial_timeout_given: true,
             command_timeout_given: true,
+            is_own_command: false,
             keepalive_time: nanoseconds(s.keepalive_time),
             keepalive_timeout: nanoseconds(s.keepalive_timeout),
             max_request_bytes: 0,

@@ -207,3 +207,32 @@ fn a_quiet_shadow_keeps_its_watch_busy() {
     at(&own.to_string(), "ctl get key").ok().names("value");
     assert!(!shadow.log().contains("does not follow"), "{}", shadow.log());
 }
+
+#[test]
+fn without_a_quorum_own_commands_end_with_the_cause() {
+    let cluster = Cluster::new();
+    let mut members = cluster.start([0, 1]);
+    let endpoint = address(&members[0]);
+    for line in ["ctl put /app/a 1", "ctl del /app/a"] {
+        at(&endpoint, line).ok();
+    }
+    members[1].kill();
+    let metrics = || member::get(&endpoint, "/metrics");
+    wait_for("the loss of the quorum", || metrics().filter(|page| page.contains("\netcd_server_has_leader 0")));
+    let start = |line: &str| Running::start(&mut command(&words(&format!("{line} --endpoints={endpoint}"))));
+    let own = [
+        "undo",
+        "undo --prefix /app/ --at rev:2",
+        "undo --continue 5",
+        "undo list",
+        "rewind --at rev:2",
+        "history /app/a",
+        "restore points",
+        "ctl get /app/a --at rev:2",
+    ];
+    let (own, of_etcdctl) = (own.map(start), start("ctl get /app/a"));
+    for running in own {
+        running.finish().exits(1).names("etcdserver: no leader");
+    }
+    of_etcdctl.finish().exits(1).names("Error: context deadline exceeded");
+}
