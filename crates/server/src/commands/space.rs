@@ -106,7 +106,7 @@ fn endpoints(link: &Link) -> Vec<Target> {
     link.options.endpoints.iter().map(target).collect()
 }
 
-/// The members that serve clients, each under its advertised URL if it was reached at that address.
+/// The members that serve clients, each under an advertised URL: the one at which it was reached, or else its first.
 async fn members(link: &Link) -> Result<Vec<Target>, Failure> {
     let view = link.view().await?;
     if let Some(error) = &view.list_error {
@@ -123,7 +123,8 @@ async fn members(link: &Link) -> Result<Vec<Target>, Failure> {
         {
             note(format!("({}: {doubt})", member.name()));
         }
-        let advertised = member.listed.client_ur_ls.iter().find(|own| is_same_address(own, url));
+        let own_urls = &member.listed.client_ur_ls;
+        let advertised = own_urls.iter().find(|own| is_same_address(own, url)).or(own_urls.first());
         Target { endpoint: advertised.unwrap_or(url).clone(), name: member.name(), client }
     };
     Ok(view.members.iter().map(target).filter(|target| !target.endpoint.is_empty()).collect())

@@ -11,7 +11,7 @@ use dolmen_harness::process::Process;
 
 use crate::outputs::{Outcome, Running, command, run};
 use crate::ports;
-use crate::server::{PATIENCE, Server, wait_for};
+use crate::server::{PATIENCE, Server, Start, wait_for};
 use crate::timelines::Cluster;
 
 fn words(line: &str) -> Vec<&str> {
@@ -235,4 +235,16 @@ fn without_a_quorum_own_commands_end_with_the_cause() {
         running.finish().exits(1).names("etcdserver: no leader");
     }
     of_etcdctl.finish().exits(1).names("Error: context deadline exceeded");
+}
+
+#[test]
+fn space_names_a_member_by_its_advertised_url_wherever_it_was_reached() {
+    let [advertised] = ports::free().map(|address| format!("http://{address}"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let flags = ["--advertise-client-urls", &advertised];
+    let mut server = Start { flags: &flags, ..Start::on(&folder.path().join("data")) }.spawn();
+    server.wait_until_ready();
+    let endpoint = |line: &str| at(&address(&server), line).ok().json()[0]["endpoint"].clone();
+    assert_eq!(endpoint("space --cluster -w json"), advertised);
+    assert_eq!(endpoint("space -w json"), address(&server));
 }
