@@ -91,27 +91,31 @@ pub fn text(plan: &Plan, namespaces: &[Bytes]) -> Vec<String> {
     // The lost keys come at the end.
     let mut left_out = plan.left_out.clone();
     left_out.retain(|key, _| !plan.lost.contains_key(key));
-    let (unrelated, related): (Vec<_>, Vec<_>) = rows::left_out(&plan.layout, &left_out)
-        .into_iter()
-        .partition(|row| matches!(row.kind, Reason::Nearby { .. } | Reason::Routine));
+    let written = plan.steps.iter().filter_map(|(key, ..)| plan.layout.name(key)?.namespace);
+    let own: BTreeSet<&[u8]> = written.chain(namespaces.iter().map(|name| &name[..])).collect();
+    let is_elsewhere = |row: &Row<Reason>| {
+        plan.layout.name(&row.keys[0]).and_then(|name| name.namespace).is_some_and(|it| !own.contains(it))
+    };
+    // What looks like a routine removal, such as that of a hook, may have been part of the mistake.
+    let (mut unrelated, related): (Vec<_>, Vec<_>) =
+        rows::left_out(&plan.layout, &left_out).into_iter().partition(|row| match row.kind {
+            Reason::Nearby { .. } => true,
+            Reason::Routine => is_elsewhere(row),
+            _ => false,
+        });
+    unrelated.sort_by_key(|row| (row.kind == Reason::Routine, is_elsewhere(row)));
     if !related.is_empty() {
         lines.push("Left out (--include adds a row or key, --exclude drops one):".to_owned());
     }
     for row in &related {
         push_row(&mut lines, ' ', row, Some(explain(&row.kind).1));
     }
-    lines.extend(other_deletions(plan, namespaces, unrelated));
+    lines.extend(other_deletions(&unrelated));
     lines
 }
 
-/// The line for the rows of other deletions and of routine removals. It names those in the plan's namespaces first.
-fn other_deletions(plan: &Plan, namespaces: &[Bytes], mut rows: Vec<Row<Reason>>) -> Option<String> {
-    let written = plan.steps.iter().filter_map(|(key, ..)| plan.layout.name(key)?.namespace);
-    let own: BTreeSet<&[u8]> = written.chain(namespaces.iter().map(|name| &name[..])).collect();
-    rows.sort_by_key(|row| {
-        let namespace = plan.layout.name(&row.keys[0]).and_then(|name| name.namespace);
-        (row.kind == Reason::Routine, namespace.is_some_and(|it| !own.contains(it)))
-    });
+/// The line for the rows of other deletions, and of routine removals in other namespaces.
+fn other_deletions(rows: &[Row<Reason>]) -> Option<String> {
     let keys = count(rows.iter().map(|row| row.keys.len()).sum::<usize>(), "key");
     let names = some_of(rows.iter().map(|row| &row.name), "row");
     (!rows.is_empty())
@@ -227,4 +231,20 @@ pub fn as_warnings(plan: &Plan) -> BTreeMap<(&'static str, String), Vec<&Bytes>>
         warnings.entry((code, explain(reason).1)).or_default().push(key);
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routine_removals_are_named_unless_they_are_in_other_namespaces() {
+        let mut plan = Plan::default();
+        for key in ["/registry/secrets/shop/encryption-key", "/registry/jobs/other/migration", "/app/settings"] {
+            plan.left_out.insert(key.into(), Reason::Routine);
+        }
+        let text = text(&plan, &["shop".into()]).join("\n");
+        assert!(text.contains("encryption-key") && text.contains("settings"), "{text}");
+        assert!(text.contains("/registry/jobs/other/@routine") && !text.contains("migration"), "{text}");
+    }
 }
