@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use dolmen_admin::browse::access::Readable;
+use dolmen_admin::browse::access::{AUTH_FAILED, Readable};
 use dolmen_admin::browse::members::Members;
-use dolmen_admin::cluster::view::Finder;
+use dolmen_admin::cluster::view::{Finder, View};
 use dolmen_admin::metrics::Metrics;
-use dolmen_client::{Client, Config};
+use dolmen_client::{Client, Config, Error, text};
 use tokio::sync::Mutex;
 
 use super::wire::{Kind, Problem};
@@ -28,6 +28,9 @@ pub struct Session {
     pub config: Config,
     finder: Mutex<Finder>,
     members: RefCell<Option<(Instant, Rc<Members>)>>,
+    /// Why the members have last rejected the login, unless one has served since. They delay their answers to repeated
+    /// attempts, so later polls may only time out.
+    login_error: RefCell<Option<Error>>,
     readable: RefCell<(Option<Instant>, Readable)>,
     /// By member ID: the last metrics read from members that keep no samples themselves, and when they were read.
     pub metrics: RefCell<BTreeMap<u64, (i64, Metrics)>>,
@@ -38,8 +41,8 @@ pub struct Session {
 impl Session {
     pub fn new(client: Client, config: Config) -> Rc<Self> {
         let finder = Mutex::new(Finder::new(client, poll_timeout(&config)).within_tls());
-        let (members, readable, metrics, versions) = Default::default();
-        Rc::new(Self { config, finder, members, readable, metrics, versions })
+        let (members, login_error, readable, metrics, versions) = Default::default();
+        Rc::new(Self { config, finder, members, login_error, readable, metrics, versions })
     }
 
     /// The name of the user; `None` without a login, or with a certificate or token.
@@ -47,8 +50,13 @@ impl Session {
         self.config.user.as_ref().map(|(name, _)| name.as_str())
     }
 
-    /// The members, as they were at most `age` ago.
+    /// The members, as they were at most `age` ago. Fails if they reject the login.
     pub async fn members_within(&self, age: Duration) -> Result<Rc<Members>, Problem> {
+        let members = self.cached_or_polled(age).await?;
+        self.login_error.borrow().as_ref().map(failed_login).map_or(Ok(members), Err)
+    }
+
+    async fn cached_or_polled(&self, age: Duration) -> Result<Rc<Members>, Problem> {
         let recent = || self.members.borrow().clone().filter(|(at, _)| at.elapsed() < age).map(|(_, members)| members);
         if let Some(members) = recent() {
             return Ok(members);
@@ -58,6 +66,8 @@ impl Session {
             return Ok(members);
         }
         let members = Rc::new(Members::poll(&mut finder, poll_timeout(&self.config)).await?);
+        let login_error = rejection(&members.view).cloned().or(self.login_error.take());
+        self.login_error.replace(login_error.filter(|_| members.view.best().is_none()));
         self.members.replace(Some((Instant::now(), members.clone())));
         Ok(members)
     }
@@ -115,6 +125,18 @@ impl Session {
 /// Time limit for each call that asks a member who it is. A page waits for the slowest member.
 fn poll_timeout(config: &Config) -> Duration {
     if config.dial_timeout.is_zero() { TIMEOUT } else { config.dial_timeout }
+}
+
+/// The error of a member that has rejected the password or the token.
+fn rejection(view: &View) -> Option<&Error> {
+    let absences = view.members.iter().filter_map(|member| member.server.as_ref().err()).chain(&view.failed_endpoints);
+    let mut errors = absences.map(|absence| &absence.error);
+    errors.find(|error| error.is(AUTH_FAILED) || error.is(text::INVALID_AUTH_TOKEN))
+}
+
+fn failed_login(error: &Error) -> Problem {
+    let problem = Problem::new(Kind::Denied, format!("the login has failed ({error})"));
+    problem.hint("start the console again with valid credentials; on a shared console, log out and log in again")
 }
 
 fn no_quorum() -> Problem {

@@ -3,13 +3,15 @@
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
+use std::time::Duration;
 
 use dolmen_harness::member;
 use dolmen_harness::process::Process;
+use serde_json::{Value, json};
 
 use crate::outputs::{Outcome, Running, command, run};
 use crate::ports;
-use crate::server::{PATIENCE, Server, wait_for};
+use crate::server::{PATIENCE, Port, Server, Start, wait_for};
 use crate::timelines::Cluster;
 
 const PASSWORD: &str = "open-sesame";
@@ -153,4 +155,48 @@ fn no_output_repeats_the_password_in_a_url() {
     check(&format!("serve --election-timeout=1 {url}"));
     check(&format!("shadow --endpoints={url} --peer-url={url}/path"));
     check(&format!("gateway start --endpoints={url} --listen-addr=invalid"));
+}
+
+#[test]
+fn the_console_reports_a_failed_login_after_the_password_was_changed() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut server = Start { flags: &["--bcrypt-cost=4"], ..Start::on(&folder.path().join("data")) }.spawn();
+    server.wait_until_ready();
+    for line in ["user add root:pw", "user grant-role root root", "user add blue:old", "auth enable"] {
+        server.run(&format!("{line} --command-timeout=60s")).ok();
+    }
+    let ([address], endpoint) = (ports::free(), server.client[0].address);
+    let line =
+        format!("console --endpoints={endpoint} --user=blue:old --dial-timeout=5s --no-open --port={}", address.port());
+    let mut console = Process::spawn(&mut command(&words(&line)), &folder.path().join("console")).expect("it starts");
+    console.wait_for_log(PATIENCE, "Ctrl-C").expect("a link");
+    let call = |name: &str, token: &str, body: Value| {
+        let body = body.to_string();
+        let answer = Port { address, tls: false }.connect().http1(&format!(
+            "POST /api/{name} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nAuthorization: Bearer {token}\r\n\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        ));
+        let (_, body) = answer.split_once("\r\n\r\n").expect("a response");
+        serde_json::from_str::<Value>(body).expect("JSON")
+    };
+    let log = console.log();
+    let code = log.lines().find_map(|line| line.split_once("#code=")).expect("a code").1;
+    let login = call("login", "", json!({"code": code}));
+    let token = login["result"]["token"].as_str().expect("a token");
+    assert_eq!(call("cluster", token, json!({}))["result"]["user"], "blue");
+
+    for line in ["user delete blue", "user add blue:new"] {
+        server.run(&format!("{line} --user=root:pw --command-timeout=60s --dial-timeout=60s")).ok();
+    }
+    wait_for("the refusal", || (call("cluster", token, json!({}))["problem"]["kind"] == "denied").then_some(()));
+    // A member that delays its answer to another attempt does not change the diagnosis.
+    server.signal(libc::SIGSTOP);
+    std::thread::sleep(Duration::from_secs(1));
+    for (name, body) in
+        [("cluster", json!({})), ("children", json!({"key": "/"})), ("moment", json!({"text": "-1s", "zone": "UTC"}))]
+    {
+        let answer = call(name, token, body);
+        assert!(answer["problem"]["message"].as_str().is_some_and(|it| it.contains("login has failed")), "{answer}");
+    }
 }
