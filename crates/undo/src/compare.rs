@@ -392,7 +392,10 @@ impl<'a> Comparison<'a> {
                         || has_same_role;
                     if (has_new_volume || !is_regenerated) && !Bug::CountsReplacedAsBack.is_planted() {
                         plan.not_reverted.insert(key.clone());
-                    } else if let Some(old) = object.as_ref().filter(|_| !current.is_generated(&name)) {
+                    }
+                    if let Some(old) = object.as_ref().filter(|_| !current.is_generated(&name)) {
+                        let old_owners = old.owners.iter().filter(|it| !current.owners.contains(it));
+                        plan.old_owners.insert(key.clone(), old_owners.cloned().collect());
                         let owner = current.owners.iter().find(|it| !old.owners.contains(it));
                         plan.with_new_owner.extend(owner.map(|owner| (key.clone(), owner.clone())));
                     }

@@ -168,8 +168,10 @@ pub struct Plan {
     pub changed: Vec<Bytes>,
     /// The plain keys among `changed` that were deleted and created again, each with a revision that has its old value.
     pub created_again: BTreeMap<Bytes, i64>,
-    /// The new objects that count as back, but that belong to a new owner. That one cannot be replaced without them.
+    /// The new objects that belong to a new owner. That one cannot be replaced without them.
     pub(super) with_new_owner: BTreeMap<Bytes, Owner>,
+    /// For the keys that new objects have taken: the owners that only the old ones had, and cannot be restored without.
+    pub(super) old_owners: BTreeMap<Bytes, Vec<Owner>>,
     /// For the keys that new objects have taken: the ids of the deletions that removed the old ones, if those are known.
     pub(super) taken_after: BTreeMap<Bytes, i64>,
     /// The number of keys that were created after `at`, and that are not deleted.

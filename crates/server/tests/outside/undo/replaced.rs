@@ -178,3 +178,38 @@ fn the_last_line_replaces_only_what_is_not_back_and_what_that_owns() {
     }
     server.run("undo --wait=0s --prefix /registry/").ok().omits(" undo --exact /");
 }
+
+#[test]
+fn the_commands_for_a_replaced_stateful_set_and_for_its_claims_both_work() {
+    for hint in ["new claims have their names", "new ones have their names"] {
+        let server = Server::start();
+        install(&server, "/registry");
+        let create = |age: &str| {
+            put(&server, "statefulsets/shop/db", age, None);
+            let owner = json!({"kind": "StatefulSet", "name": "db", "uid": format!("db-{age}"), "controller": true});
+            for claim in ["data-db-0", "data-db-1"] {
+                let (uid, volume) = (format!("{claim}-{age}"), format!("volume-of-{claim}-{age}"));
+                let reference = json!({"namespace": "shop", "name": claim, "uid": uid});
+                let spec = json!({"claimRef": reference, "persistentVolumeReclaimPolicy": "Retain"});
+                let object = json!({"apiVersion": "v1", "metadata": {"uid": volume}, "spec": spec});
+                ctl(&server, &format!("put /registry/persistentvolumes/{volume} {object}"));
+                let metadata = json!({"uid": uid, "ownerReferences": [owner]});
+                let object = json!({"apiVersion": "v1", "metadata": metadata, "spec": {"volumeName": volume}});
+                ctl(&server, &format!("put /registry/persistentvolumeclaims/shop/{claim} {object}"));
+            }
+        };
+        create("old");
+        script(&server, "del /registry/statefulsets/shop/db;del --prefix /registry/persistentvolumeclaims/");
+        create("new");
+
+        let result = server.run("undo --wait=0s --namespace shop --at rev:9").exits(3);
+        let line = result.stderr.lines().find(|line| line.contains(hint)).expect("a hint");
+        let printed = line.split('`').find(|part| part.contains(" undo --exact ")).expect("a command");
+        let command = format!("{printed} --wait=0s --watch=0s");
+        let planned = paste(&command).ok();
+        paste(&format!("{command} --apply --plan-hash {}", planned.value_of("--plan-hash"))).ok();
+        for prefix in ["statefulsets", "persistentvolumeclaims"] {
+            server.run(&format!("get --prefix /registry/{prefix}/")).ok().names("-old").omits("-new");
+        }
+    }
+}

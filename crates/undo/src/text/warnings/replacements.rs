@@ -1,10 +1,12 @@
 //! Words the warnings about names and addresses that something else has taken.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use bytes::Bytes;
 use dolmen_cli::escape;
 
-use super::{Context, exactly};
-use crate::object::Address;
+use super::{Context, MAX_REPLACED, exactly};
+use crate::object::{Address, Owner};
 use crate::plan::Plan;
 use crate::plan::owners::may_be;
 use crate::warning::Warning;
@@ -24,31 +26,46 @@ pub(super) fn maybe_replaced(Context { undo_any, .. }: &Context) -> String {
 pub(super) fn replaced(Context { request, plan, .. }: &Context) -> String {
     let all = Vec::from_iter(plan.warnings.get(&Warning::Replaced).into_iter().flatten());
     let not_back = all.iter().copied().filter(|key| plan.not_reverted.contains(*key));
-    let keys = with_dependents(plan, not_back.cloned().collect());
+    let keys = with_owners_and_dependents(plan, not_back.cloned().collect());
     if keys.is_empty() {
         return "Kubernetes or a controller has created these objects again. The new ones are kept, and count as restored."
             .to_owned();
     }
-    let others =
-        if keys.len() < all.len() { " Those that Kubernetes or a controller has created can stay." } else { "" };
+    let replacing: BTreeSet<&Bytes> = keys.iter().collect();
+    let has_others = all.iter().any(|key| !replacing.contains(key));
+    let others = if has_others { " Those that Kubernetes or a controller has created can stay." } else { "" };
     format!(
         "these objects are not restored, because new ones have their names. {} puts the old ones in their place.{others}",
         exactly(request, plan, &keys)
     )
 }
 
-/// Adds the new objects that belong to those with these keys, directly or not.
-fn with_dependents(plan: &Plan, mut keys: Vec<Bytes>) -> Vec<Bytes> {
-    let (mut waiting, mut at) = (plan.with_new_owner.clone(), 0);
-    while let Some(key) = keys.get(at).cloned() {
-        let name = plan.layout.name(&key);
-        let owned = waiting.extract_if(.., |dependent, owner| {
-            name.zip(plan.layout.name(dependent)).is_some_and(|(name, dependent)| may_be(&name, &dependent, owner))
-        });
-        keys.extend(owned.map(|(dependent, _)| dependent));
-        at += 1;
+/// Adds the new objects without which undo refuses to replace those with these keys: the successors of the old ones'
+/// owners, and what belongs to the new ones, directly or not. Related objects follow each other.
+pub(super) fn with_owners_and_dependents(plan: &Plan, keys: Vec<Bytes>) -> Vec<Bytes> {
+    let replaced = plan.warnings.get(&Warning::Replaced);
+    let is_owner = |key: &Bytes, dependent: &Bytes, owner: &Owner| {
+        let names = plan.layout.name(key).zip(plan.layout.name(dependent));
+        names.is_some_and(|(name, dependent)| may_be(&name, &dependent, owner))
+    };
+    let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut waiting = VecDeque::from(keys);
+    // A command names only that many, and each key costs a pass over the others.
+    while all.len() <= MAX_REPLACED
+        && let Some(key) = waiting.pop_front()
+    {
+        if !seen.insert(key.clone()) {
+            continue;
+        }
+        let old_owners = plan.old_owners.get(&key).into_iter().flatten();
+        let owners = old_owners.filter_map(|owner| replaced?.iter().find(|it| is_owner(it, &key, owner)));
+        let dependents = plan.with_new_owner.iter().filter(|(dependent, owner)| is_owner(&key, dependent, owner));
+        let related: Vec<&Bytes> = owners.chain(dependents.map(|(dependent, _)| dependent)).collect();
+        related.into_iter().rev().for_each(|key| waiting.push_front(key.clone()));
+        all.push(key);
     }
-    keys
+    all.extend(waiting.into_iter().filter(|key| seen.insert(key.clone())));
+    all
 }
 
 pub(super) fn container_replaced() -> String {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use dolmen_cli::{escape, words};
 
+use super::replacements::with_owners_and_dependents;
 use super::{Context, exactly};
 use crate::warning::Warning;
 
@@ -14,10 +15,13 @@ pub(super) fn claim_replaced(Context { request, plan, again, .. }: &Context) -> 
         );
     }
     let claims = Vec::from_iter(plan.warnings.get(&Warning::ClaimReplaced).into_iter().flatten().cloned());
-    let exactly = exactly(request, plan, &claims);
+    let number = claims.len();
+    let keys = with_owners_and_dependents(plan, claims);
+    let exactly = exactly(request, plan, &keys);
+    let owners = if keys.len() > number { ", together with their owners" } else { "" };
     format!(
         "the data of these claims is NOT back: new claims have their names. If `kubectl get pv` shows the \
-         old volumes as Released, {exactly} puts the old claims in their place. Then restart their pods."
+         old volumes as Released, {exactly} puts the old claims in their place{owners}. Then restart their pods."
     )
 }
 
