@@ -7,13 +7,15 @@ use dolmen_types::conditions::Kind;
 use super::members::{CHOOSE_SIDE, split_brain};
 use super::{DAY, check_cluster, check_members, duration, member_passes};
 use crate::observations::{Cluster, Missing};
-use crate::report::Verdict;
+use crate::report::{Status, Verdict};
 
 const REPLACE: &str = "Confirm that the other members are healthy and have a quorum. Stop the member and \
      copy its data directory: it may hold writes that they lack. Then remove the member, and add it again \
      with an empty data directory.";
 const RESTORE: &str = "Save a snapshot of every member first: each may hold writes that the others lack. \
      Then decide which is right, and restore its snapshot on all members.";
+const UPGRADE: &str = "Replace and restore nothing yet: releases up to 0.6.0 can report this although the data is equal. \
+     Upgrade all members as the guide \"Upgrade\" describes, and run doctor again.";
 
 pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
     check_cluster("whether an alarm is raised", || {
@@ -38,6 +40,11 @@ pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
                 }
                 "NOSPACE" => {
                     verdict.fix("Free some space; the alarm then clears by itself, unless --auto-disarm is false.")
+                }
+                _ if cluster.member(id).is_some_and(|it| it.metric("dolmen_divergence").is_ok_and(|it| it > 0.0)) => {
+                    verdict.fix(
+                        "See data.divergence. The member reports this by itself, and `alarm disarm` does not end it.",
+                    )
                 }
                 _ => verdict
                     .fix(format!("Find the member whose data differs. {REPLACE} Clear the alarm with `alarm disarm`.")),
@@ -110,16 +117,22 @@ fn may_be_compacting(cluster: &Cluster, ids: impl Iterator<Item = u64>) -> bool 
 
 pub fn divergence(cluster: &Cluster) -> Option<Verdict> {
     let pass_summary = "No member has found that its data differs.";
+    let do_keys_differ = hashes(cluster).is_some_and(|verdict| verdict.status == Status::Fail);
     check_members(
         cluster.dolmen_members(),
         "whether a member has found that its data differs",
         pass_summary,
         |member| {
             let name = &member.name;
+            // Releases without this metric also compared the founding entries, which differ between right members.
+            let is_proven = do_keys_differ || member.metric("dolmen_comparisons_total").is_ok();
+            let fix = |proven| if is_proven { proven } else { UPGRADE };
             Ok(match member.metric("dolmen_divergence")? as i64 {
                 0 => return member_passes(member, "agrees"),
-                1 => Verdict::fail(format!("{name} differs from other members, and no majority agrees.")).fix(RESTORE),
-                2 => Verdict::fail(format!("{name} differs from the majority, and has stopped serving.")).fix(REPLACE),
+                1 => Verdict::fail(format!("{name} differs from other members, and no majority agrees."))
+                    .fix(fix(RESTORE)),
+                2 => Verdict::fail(format!("{name} differs from the majority, and has stopped serving."))
+                    .fix(fix(REPLACE)),
                 _ => Verdict::fail(format!("{name} was superseded by a rescue, and has stopped serving.")).fix(
                     "Copy its data directory, and decide which side to keep: see the guide \"Resolve a \
                      timeline conflict\".",

@@ -561,6 +561,31 @@ fn advice_is_safe_and_claims_no_more_than_is_known() {
         (|c| isolate(c, Reason::Timeout), "fail members.quorum", "may still accept writes", ""),
         (|c| isolate(c, Reason::Refused), "fail members.quorum", "first confirm", "ctl rescue"),
         (both_alarms, "fail data.alarms", "CORRUPT", ""),
+        (|c| metrics(c, "divergence 0", "divergence 1"), "fail data.divergence", "Upgrade all members", ""),
+        (
+            |c| metrics(c, "divergence 0", "divergence 2\ndolmen_comparisons_total 2"),
+            "fail data.divergence",
+            "remove the member",
+            "",
+        ),
+        (
+            |c| {
+                metrics(c, "divergence 0", "divergence 2");
+                hash(c, 1).hash = 1;
+            },
+            "fail data.divergence",
+            "remove the member",
+            "",
+        ),
+        (
+            |c| {
+                metrics(c, "divergence 0", "divergence 1");
+                status(c, 0).errors = vec!["memberID:2 alarm:CORRUPT ".into()];
+            },
+            "fail data.alarms",
+            "See data.divergence",
+            "",
+        ),
         (no_status, "unknown data.alarms", "", ""),
         (
             |c| no_hash(c, Missing::TooLarge),
