@@ -204,7 +204,7 @@ impl Verdict {
 
 /// Turns a text into one escaped line without credentials. This is for steps, of which a part may do harm.
 pub(super) fn whole_line(text: &str) -> String {
-    escape::line(&strip_user_info(text))
+    escape::line(strip_user_info(text))
 }
 
 /// As [`whole_line`], with a limited length. A command in backquotes is kept whole, or left out.
