@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use dolmen_bolt::{BoltReader, Source};
 use dolmen_env::{Disk, OpenMode};
-use dolmen_machine::{MembersError, decode_request, is_v2_request, read_etcd_members, v2_keys};
+use dolmen_machine::{FOUNDING_TERM, MembersError, decode_request, is_v2_request, read_etcd_members, v2_keys};
 use dolmen_node::Layout;
 use dolmen_proto::raftpb::{self, ConfChange, EntryType};
 use dolmen_proto::walpb;
@@ -23,9 +23,6 @@ use crate::import::ImportError;
 use crate::migrate::{Version, version_of};
 use crate::replace::has_separate_log;
 use crate::snap;
-
-/// The term of a cluster's first entries, and of the snapshot with which a restore begins.
-const FOUNDING_TERM: Term = Term::new(1);
 
 /// An etcd member's directory that can be imported.
 pub(crate) struct EtcdMember {
