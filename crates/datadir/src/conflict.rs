@@ -4,7 +4,7 @@
 //! operator knows which data is meant. Neither way deletes data. Each moves last the file whose absence lets a start
 //! continue, so a directory is still refused if its command fails or is interrupted. Each also begins by checking that both
 //! are still there: after the other way, it would move away the only data that is left. A way that cannot work on
-//! these files is left out.
+//! these files is left out. If the store or the log is damaged, the way that loses least comes first.
 
 use std::path::{Path, PathBuf};
 
@@ -19,6 +19,7 @@ use crate::files::{DiskError, FileReader, IoContext, bucket, parent_of};
 use crate::found::{self, EtcdMember};
 use crate::import::has_wrong_hash;
 use crate::replace::{MEMBER_FILES, has_separate_log, is_log_file};
+use crate::stray;
 
 /// The folder in the data directory for etcd's files, if the operator keeps Dolmen's.
 pub(crate) const UNUSED_DIR: &str = "member.unused";
@@ -74,6 +75,12 @@ enum Kept {
     Incomplete,
     /// Its store, which the log no longer continues: etcd has run on, and has deleted the segments that follow it.
     Outdated,
+    /// A store or a log that a start refuses in any case. `is_database_newer`: the database has more than that store.
+    Damaged {
+        is_store_readable: bool,
+        is_database_newer: bool,
+    },
+    /// Its store, and a log that may be whole without the segments that came with the database.
     Unknown,
 }
 
@@ -107,9 +114,12 @@ impl Conflict {
         // How far the database has applied the log, if the two can be imported.
         let applied = found::inspect(disk, layout).ok().filter(knows_owner_of_log).map(|found| found.applied);
         let db = layout.snap().join("db");
+        let unsaved = stray::Database::open(disk, layout);
+        let is_blank = unsaved.as_ref().is_some_and(|it| it.applied.index == Index::ZERO && !it.has_data());
         let database = match check_database(disk, &db) {
             Err(why) => Database::Unusable(why),
             Ok(false) if !copied_log.is_empty() && !is_only_segment || applied.is_some() => Database::WithLog,
+            Ok(_) if is_blank => Database::Unusable("is empty"),
             Ok(has_hash) => {
                 let scratch = unused_path(disk, &layout.member.join(SCRATCH_DIR))?;
                 let has_log_dir = disk.exists(&layout.wal).doing("stat", &layout.wal)?;
@@ -122,11 +132,21 @@ impl Conflict {
         let is_ahead = has_whole_log && stored > Index::ZERO && applied.is_some_and(|applied| applied > stored);
         let lacks_entries =
             |fault: &StartError| matches!(fault, StartError::MissingLog { .. }) || fault.is_incomplete_log();
+        let is_store_readable = !matches!(fault, Some(StartError::Machine(_)));
+        let is_database_newer = match database {
+            Database::Unusable(_) => false,
+            // It came with a log of its own.
+            _ if !copied_log.is_empty() => false,
+            // The two can be imported only if the database has all that Dolmen has committed in that log.
+            _ if !is_store_readable => has_whole_log,
+            _ => unsaved.is_some_and(|it| it.applied.index > stored),
+        };
         let kept = match fault {
             None => Kept::Whole,
             Some(fault) if is_ahead && lacks_entries(fault) => Kept::Outdated,
-            Some(fault) if fault.is_incomplete_log() && is_only_segment => Kept::Incomplete,
-            Some(_) => Kept::Unknown,
+            Some(fault) if fault.is_incomplete_log() && is_only_segment && !is_database_newer => Kept::Incomplete,
+            Some(_) if is_store_readable && !copied_log.is_empty() => Kept::Unknown,
+            Some(_) => Kept::Damaged { is_store_readable, is_database_newer },
         };
         let mut of_etcd = if matches!(kept, Kept::Incomplete) { Vec::new() } else { copied_log.clone() };
         let snap_files = files_in(&layout.snap(), &|name| name.ends_with(".snap"))?;
@@ -160,12 +180,43 @@ impl Conflict {
         let inside = |path: &Path| word_in(data_dir, path, quote);
         let enter = format!("cd {dir} && ls member/snap/db member/store/ >/dev/null");
         let with_log = format!("{enter} && {}", self.replace.command(&[self.layout.store()], &inside));
+        let keep = format!("{enter} && {}", self.keep.command(&[], &inside));
+        // The shell is then in the data directory, into which a salvage does not write.
+        let salvage = format!("`dolmen salvage {dir}{wal_flag} --to ~/salvaged.db` makes a snapshot of what is left");
+        let serve = |instead: &str| match &self.database {
+            Database::WithLog => format!("To serve the database{instead}, move Dolmen's files away: `{with_log}`"),
+            Database::WithoutLog(restore) => format!(
+                "To serve the database{instead}, restore it and move Dolmen's files away: `{enter} && {}`",
+                self.restore_command(restore, member_flags, &inside)
+            ),
+            Database::Unusable(why) => format!("The database {why}, so it cannot be served{instead}"),
+        };
         let repair = match self.kept {
             Kept::Outdated => {
                 return format!(
                     "The log continues the database, and no longer continues Dolmen's store. If etcd has run here, the \
                      database has the newer data. To serve it, move Dolmen's files away: `{with_log}`. If etcd's files were \
                      copied here, and Dolmen's data is the right one, move them away, and put the member's own log back"
+                );
+            }
+            Kept::Damaged { is_store_readable, is_database_newer } => {
+                let (part, fault) = if is_store_readable {
+                    ("log", "The log is damaged, missing, or does not continue Dolmen's store")
+                } else {
+                    ("store", "Dolmen's store cannot be read")
+                };
+                let recover = format!(
+                    "To recover Dolmen's data, move this file away: `{keep}`. Then put the member's own {part} back. If \
+                     that is lost, {salvage}"
+                );
+                let ways = if is_database_newer {
+                    format!("If etcd has run here, the database has the newer data. {}. {recover}", serve(""))
+                } else {
+                    format!("{recover}. {}", serve(" instead"))
+                };
+                return format!(
+                    "{fault}, so the member does not start without the database either. If the other members have a \
+                     quorum, replace this member, and use none of these commands. {ways}"
                 );
             }
             Kept::Whole => String::new(),
@@ -175,21 +226,13 @@ impl Conflict {
             ),
             Kept::Unknown => format!(
                 " If the member then refuses its store or its log, put its own back. If that is lost, and no other member \
-                 has the data, `dolmen salvage {dir}{wal_flag} --to salvaged.db` makes a snapshot of what is left."
+                 has the data, {salvage}."
             ),
-        };
-        let keep = format!("{enter} && {}", self.keep.command(&[], &inside));
-        let serve = match &self.database {
-            Database::WithLog => format!("To serve the database instead, move Dolmen's files away: `{with_log}`"),
-            Database::WithoutLog(restore) => format!(
-                "To serve the database instead, restore it and move Dolmen's files away: `{enter} && {}`",
-                self.restore_command(restore, member_flags, &inside)
-            ),
-            Database::Unusable(why) => format!("The database {why}, so it cannot be served instead"),
         };
         format!(
             "All members of a cluster need the same choice, so keep Dolmen's data unless all are stopped and were given \
-             such a database. To keep Dolmen's data, move this file away: `{keep}`.{repair} {serve}"
+             such a database. To keep Dolmen's data, move this file away: `{keep}`.{repair} {}",
+            serve(" instead")
         )
     }
 

@@ -15,13 +15,13 @@ use std::io::ErrorKind;
 
 use dolmen_bolt::{BoltReader, has_trailer};
 use dolmen_env::{Disk, DiskFile, OpenMode};
-use dolmen_machine::decode_request;
+use dolmen_machine::{FOUNDING_TERM, decode_request};
 use dolmen_node::Layout;
 use dolmen_proto::etcdserverpb::request_op::Request;
 use dolmen_proto::etcdserverpb::{InternalRaftRequest, PutRequest, TxnRequest};
 use dolmen_proto::mvccpb::KeyValue;
 use dolmen_proto::raftpb::{Entry, EntryType};
-use dolmen_types::{Index, LogPosition, MemberId, Revision, Term};
+use dolmen_types::{Index, LogPosition, MemberId, Revision};
 use dolmen_wal::Wal;
 use prost::Message as _;
 use serde_json::json;
@@ -51,7 +51,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, layout: &Layout, report: &mut dyn Repor
 fn prove_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> Option<bool> {
     let database = Database::open(disk, layout)?;
     let applied = database.applied;
-    let has_data = ["key", "lease", "authUsers", "authRoles"].iter().any(|name| database.has_rows(name) != Some(false));
+    let has_data = database.has_data();
     // Only a log from its first entry on can have filled a database.
     let from = match applied.index {
         Index::ZERO => Wal::newest_mark(disk, layout.log(), stored).ok()??.position(),
@@ -59,13 +59,13 @@ fn prove_unused(disk: &dyn Disk, layout: &Layout, stored: Index) -> Option<bool>
     };
     let log = Wal::read(disk, layout.log().unverified(), from).ok()?;
     // A restore puts its database into the first term, which has no writes, and a snapshot file beside it.
-    let is_from_log = if applied.term <= Term::new(1) {
+    let is_from_log = if applied.term <= FOUNDING_TERM {
         let has_snapshot = disk.read_dir(&layout.snap()).ok()?.iter().any(|name| name.ends_with(".snap"));
         !has_data && (applied.index == Index::ZERO || !has_snapshot && applied.index.get() <= log.entries.len() as u64)
     } else {
         let count = log.entries.iter().position(|entry| entry.position() == applied)? + 1;
         // etcdctl 3.4 leaves the term as it was, but also writes that file.
-        let of_restore = layout.snap().join(snap::file_name(LogPosition::new(applied.index.get(), 1)));
+        let of_restore = layout.snap().join(snap::file_name(LogPosition { term: FOUNDING_TERM, ..applied }));
         !disk.exists(&of_restore).ok()? && database.has_only_values_of(&log.entries[..count])?
     };
     let own_entries = stored.max(log.dolmen_commit);
@@ -93,15 +93,16 @@ fn is_from_before_import(disk: &dyn Disk, layout: &Layout, database: &dyn DiskFi
     Some(false)
 }
 
-struct Database {
+/// The file `snap/db`.
+pub(crate) struct Database {
     reader: BoltReader<FileReader>,
     /// The last entry that was applied to it.
-    applied: LogPosition,
+    pub applied: LogPosition,
 }
 
 impl Database {
     /// `None` also for a saved snapshot, which a person has put there.
-    fn open(disk: &dyn Disk, layout: &Layout) -> Option<Self> {
+    pub(crate) fn open(disk: &dyn Disk, layout: &Layout) -> Option<Self> {
         let file = disk.open(&layout.snap().join("db"), OpenMode::Read).ok()?;
         if has_trailer(file.len().ok()?) {
             return None;
@@ -113,6 +114,11 @@ impl Database {
         };
         let applied = LogPosition::new(number(b"consistent_index")?, number(b"term")?);
         Some(Self { reader, applied })
+    }
+
+    /// Whether it may have a key, a lease, a user or a role.
+    pub(crate) fn has_data(&self) -> bool {
+        ["key", "lease", "authUsers", "authRoles"].iter().any(|name| self.has_rows(name) != Some(false))
     }
 
     fn has_rows(&self, bucket: &str) -> Option<bool> {

@@ -194,15 +194,41 @@ fn a_database_that_is_put_aside_replaces_no_earlier_one() {
     assert_eq!(["db.unused", "db.unused-2"].map(|name| sim.read(&layout().snap().join(name)).unwrap()), left);
 }
 
+/// What a start prints if it finds `database`.
+fn ways_out(sim: &SimDisk, database: &MemorySource) -> String {
+    put(sim, "/d/member/snap/db", &file_of(database));
+    let refused = prepare(&disk_of(sim), &import_options(layout()), &mut Silent);
+    let Err(Refusal { fix: Fix::Choose(conflict), .. }) = refused else { panic!("{refused:?}") };
+    conflict.ways_out(&str::to_owned, "")
+}
+
 #[test]
 fn no_way_out_serves_a_database_of_an_unknown_version() {
-    let (sim, mut newer) = (member(&[]), database(9, TERM, None));
+    let mut newer = database(9, TERM, None);
     newer.get_mut(&b"meta"[..]).unwrap().insert("storageVersion".into(), "3.8.0".into());
-    put(&sim, "/d/member/snap/db", &file_of(&newer));
-    let refused = prepare(&disk_of(&sim), &import_options(layout()), &mut Silent);
-    let Err(Refusal { fix: Fix::Choose(conflict), .. }) = refused else { panic!("{refused:?}") };
-    let ways_out = conflict.ways_out(&str::to_owned, "");
+    let ways_out = ways_out(&member(&[]), &newer);
     assert!(ways_out.contains("member.unused") && !ways_out.contains("member.dolmen"), "{ways_out}");
+}
+
+#[test]
+fn no_way_out_serves_a_database_that_etcd_has_never_committed() {
+    let ways_out = ways_out(&member(&[start_of(OWN), put_through(OWN)]), &database(0, 0, None));
+    assert!(ways_out.contains("member.unused") && !ways_out.contains("member.dolmen"), "{ways_out}");
+}
+
+#[test]
+fn beside_a_damaged_log_the_newer_data_comes_first() {
+    for (applied, is_newer) in [(3, false), (6, true)] {
+        let sim = member_at(4, &[start_of(OWN), put_through(OWN)]);
+        let segment = "/d/member/wal/0000000000000000-0000000000000000.wal";
+        let mut log = sim.read(Path::new(segment)).unwrap();
+        let value = log.windows(6).position(|bytes| bytes == b"logged").unwrap();
+        log[value] ^= 1;
+        put(&sim, segment, &log);
+        let ways_out = ways_out(&sim, &database(applied, TERM, Some("logged")));
+        let [serve, keep] = ["snapshot restore", "member.unused"].map(|words| ways_out.find(words).expect(&ways_out));
+        assert_eq!(serve < keep, is_newer, "{ways_out}");
+    }
 }
 
 #[test]
