@@ -159,7 +159,7 @@ pub const STAGES: &[Stage] = &[
     Stage {
         name: "interop",
         what: "the suites that `ci` shortens or leaves out, in full",
-        needs: SERVER_AND_GO,
+        needs: &[Need::Server, Need::Go, Need::Other(|| has_commit(RELEASE))],
         run: || e2e(&SHORTENED),
     },
     Stage {

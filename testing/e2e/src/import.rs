@@ -16,9 +16,9 @@ use std::process::Command;
 
 use crate::go::{self, GoBinary};
 use crate::member::{Cluster, Restored};
-use crate::options;
 use crate::run::{self, Result, Scratch};
 use crate::runner::Test;
+use crate::{options, upgrade};
 
 use state::{Auth, kept_buckets};
 pub use state::{State, etcdctl};
@@ -77,10 +77,19 @@ pub fn tests() -> Vec<Test> {
     for (name, tool) in restores::TOOLS {
         tests.push(test(&format!("restores::{name}"), move |dolmen, _, dir| restores::run(tool, dolmen, dir)));
     }
-    for (name, log, etcd) in ways_out::CASES {
-        tests.push(test(&format!("ways-out::{name}"), move |dolmen, tools, dir| {
-            ways_out::run(log, etcd, dolmen, tools, dir)
+    for (name, log, event) in ways_out::cases() {
+        tests.push(test(&format!("ways-out::current::{name}"), move |dolmen, tools, dir| {
+            ways_out::run(log, event, dolmen, dolmen, tools, dir)
         }));
+        let on_earlier = test(&format!("ways-out::earlier::{name}"), move |dolmen, tools, dir| {
+            let folder = dir.with_file_name("earlier");
+            run::make_dir(&folder)?;
+            let writer = folder.join("etcd");
+            run::place(&upgrade::previous_server()?, &writer)?;
+            ways_out::run(log, event, &writer, dolmen, tools, dir)
+        });
+        // It runs alone, because it may compile the earlier release.
+        tests.extend((!options::QUICK.is_set()).then(|| on_earlier.alone()));
     }
     for seed in 0..databases {
         tests.push(test(&format!("databases::{seed}"), move |dolmen, tools, dir| database(seed, dolmen, tools, dir)));

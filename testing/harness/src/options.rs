@@ -60,6 +60,7 @@ pub const RUN: Flag = Flag::new("--run", "TEXT", "only these functions, points, 
 pub const SAMPLE: Flag = Flag::new("--sample", "N", "only so many of them, drawn by the seed").of(RUN.suites);
 pub const FROM: Flag = Flag::new("--from", "COMMIT|BINARY", "the earlier server (the last release)").of(&[
     "alarms",
+    "import",
     "upgrade",
     "recovery",
     "settings",
