@@ -456,7 +456,8 @@ fn two_sets_of_data_get_both_ways_out_with_the_members_flags() {
         std::fs::create_dir_all(member.join(dir)).unwrap();
     }
     std::fs::write(member.join("store/MANIFEST"), "").unwrap();
-    let source = MemorySource::new();
+    let position = ("consistent_index".into(), 9_u64.to_be_bytes().to_vec().into());
+    let source = MemorySource::from([("meta".into(), [position].into())]);
     let database = BoltWriter::new(Vec::new()).write(&PagePlan::new(&source).unwrap(), &source).unwrap();
     std::fs::write(member.join("snap/db"), database).unwrap();
 
