@@ -85,8 +85,7 @@ pub fn examine(disk: &dyn Disk, layout: &Layout, is_unsynced: bool) -> Result<St
     if !has_database || matches!(fault, Some(StartError::EmptyStore { .. })) {
         return Ok(State::Member(MemberFiles { stored, fault, has_unused_database: false }));
     }
-    // Beside a store without data, the database may be the only copy.
-    if fault.is_none() && stored > Index::ZERO && stray::is_unused(disk, layout, stored) {
+    if fault.is_none() && stray::is_unused(disk, layout, stored) {
         return Ok(State::Member(MemberFiles { stored, fault, has_unused_database: true }));
     }
     Ok(State::Conflict(Box::new(Conflict::new(disk, layout, stored, fault.as_ref())?)))

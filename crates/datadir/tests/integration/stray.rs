@@ -139,6 +139,15 @@ fn the_database_of_an_etcd_is_put_aside_unless_it_has_served() {
 }
 
 #[test]
+fn a_member_that_was_killed_before_its_store_had_anything_is_judged_alike() {
+    let (blank, replayed) = (file_of(&database(0, 0, None)), file_of(&database(3, TERM, Some("logged"))));
+    assert!(is_put_aside(&member_at(0, &[]), &blank));
+    assert!(is_put_aside(&member_at(0, &[]), &replayed));
+    assert!(!is_put_aside(&member_at(0, &[]), &file_of(&database(3, TERM, Some("the only copy")))));
+    assert!(!is_put_aside(&member_at(0, &[start_of(OWN), put_through(OWN)]), &blank));
+}
+
+#[test]
 fn a_database_from_elsewhere_is_not_put_aside() {
     for (what, file) in [
         ("ahead of the log", file_of(&database(9, TERM, None))),
