@@ -1,8 +1,8 @@
 //! Responses encoded by hand, because the store keeps each key-value exactly as responses contain it.
 //!
-//! A range responds with stored bytes: decoding and encoding them again would be most of the work of a get. They are
-//! copied, because a slice of a mapped file would keep the whole file on the disk for as long as the client does not read.
-//! Every function here must produce the same bytes as prost (tested below).
+//! A range responds with stored bytes: decoding and encoding them again would be most of the work of a get. Small ones
+//! are copied together, large ones are sent without a copy. Every function here must produce the same bytes as prost
+//! (tested below).
 
 use bytes::{BufMut, Bytes};
 use dolmen_auth::Identity;
@@ -13,10 +13,10 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 
 use crate::codec::answer::Answer;
 
-/// Maximum size of a piece, so that a large response is not a single allocation.
+/// Stored values of at least this many bytes are sent without a copy.
+const ZERO_COPY: usize = 8 * 1024;
+/// Approximate maximum size of copied pieces, so that a large response is not a single allocation.
 const CHUNK: usize = 256 * 1024;
-/// Key-values fill a piece up to this length. The rest is room for the tags and numbers that may follow one.
-const FILLED: usize = CHUNK - 32;
 
 /// Tags (field number and wire type) of `RangeResponse`.
 const HEADER: u8 = 1 << 3 | 2;
@@ -49,9 +49,14 @@ impl RangeBody<'_> {
         header + kvs + more + count
     }
 
+    /// Number of bytes that are sent without a copy.
+    fn shared_len(&self) -> usize {
+        self.kvs.iter().map(Bytes::len).filter(|len| *len >= ZERO_COPY).sum()
+    }
+
     /// Encodes a unary response, in one or more pieces.
     pub fn answer(&self) -> Answer {
-        let mut pieces = Pieces::new(self.encoded_len());
+        let mut pieces = Pieces::new(self.encoded_len() - self.shared_len());
         self.write(&mut pieces);
         pieces.finish()
     }
@@ -59,7 +64,7 @@ impl RangeBody<'_> {
     /// Encodes one message of `RangeStream`: this response, wrapped in a `RangeStreamResponse`.
     pub fn stream_answer(&self) -> Answer {
         let len = self.encoded_len();
-        let mut pieces = Pieces::new(field_len(len));
+        let mut pieces = Pieces::new(field_len(len) - self.shared_len());
         pieces.buf.put_u8(HEADER);
         encode_varint(len as u64, &mut pieces.buf);
         self.write(&mut pieces);
@@ -87,7 +92,7 @@ impl RangeBody<'_> {
     }
 }
 
-/// A message that is written in pieces.
+/// A message assembled from copied small parts and shared large ones.
 struct Pieces {
     /// The first piece, which has room for the gRPC length prefix, once it is complete.
     head: Option<Vec<u8>>,
@@ -99,17 +104,19 @@ struct Pieces {
 
 impl Pieces {
     fn new(copied: usize) -> Self {
-        Self { head: None, done: Vec::new(), buf: Answer::buffer(copied.min(CHUNK - PREFIX)), left: PREFIX + copied }
+        Self { head: None, done: Vec::new(), buf: Answer::buffer(copied.min(CHUNK)), left: PREFIX + copied }
     }
 
-    fn put(&mut self, mut bytes: &[u8]) {
-        while self.buf.len() + bytes.len() > FILLED {
-            let (fitting, rest) = bytes.split_at(FILLED.saturating_sub(self.buf.len()));
-            self.buf.put_slice(fitting);
+    fn put(&mut self, bytes: &Bytes) {
+        if bytes.len() >= ZERO_COPY {
             self.cut();
-            bytes = rest;
+            self.done.push(bytes.clone());
+        } else {
+            if self.buf.len() + bytes.len() > CHUNK {
+                self.cut();
+            }
+            self.buf.put_slice(bytes);
         }
-        self.buf.put_slice(bytes);
     }
 
     fn cut(&mut self) {
@@ -118,7 +125,7 @@ impl Pieces {
         let full = std::mem::replace(&mut self.buf, next);
         if self.head.is_none() {
             self.head = Some(full);
-        } else {
+        } else if !full.is_empty() {
             self.done.push(full.into());
         }
     }
@@ -258,7 +265,7 @@ mod tests {
     #[test]
     fn ranges_are_encoded_as_prost_does() {
         let header = ResponseHeader { cluster_id: u64::MAX, member_id: 3, revision: 9, raft_term: 2 };
-        let sizes: [&[usize]; 5] = [&[], &[0], &[1, 100, 200], &[CHUNK, 1, CHUNK * 3], &[5000; 200]];
+        let sizes: [&[usize]; 5] = [&[], &[0], &[1, 100, 200], &[ZERO_COPY, 1, ZERO_COPY * 3], &[5000; 200]];
         for sizes in sizes {
             for (header, more, count) in
                 [(Some(header), true, 300), (None, false, 0), (Some(Default::default()), false, -1)]
@@ -275,20 +282,20 @@ mod tests {
     }
 
     #[test]
-    fn a_response_keeps_no_stored_bytes_and_no_spare_memory() {
+    fn large_values_are_shared_and_small_ones_gathered() {
         let small: Vec<Bytes> = (0..100).map(|_| kv(100).encode_to_vec().into()).collect();
         let of = |kvs: &[Bytes]| RangeBody { header: None, kvs, more: false, count: 1 }.answer();
         assert!(of(&small).rest().is_empty());
-        let large: Bytes = kv(2 * CHUNK).encode_to_vec().into();
+        let large: Bytes = kv(ZERO_COPY).encode_to_vec().into();
         let answer = of(std::slice::from_ref(&large));
         assert_eq!(answer.rest().len(), 2);
-        assert!(large.is_unique());
+        assert_eq!(answer.rest()[0].as_ptr(), large.as_ptr());
         // The buffer for copied bytes is no larger than needed.
         let (head, rest) = answer.frame().unwrap();
         for piece in [head].into_iter().chain(rest) {
             let len = piece.len();
             let buffer = piece.try_into_mut().map_or(len, |piece| piece.capacity());
-            assert!(buffer <= CHUNK.min(len + CHUNK - FILLED), "{buffer} bytes for {len}");
+            assert!(buffer <= len.max(64), "{buffer} bytes for {len}");
         }
     }
 

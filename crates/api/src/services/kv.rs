@@ -168,18 +168,15 @@ pub async fn range_stream(call: &Call, message: Bytes, answers: &Answers) -> Res
         let rest = if chunk.more { chunk.kvs.last().and_then(|kv| after(&keys, kv)) } else { None };
         let Some(rest) = rest.filter(|_| sent < limit) else {
             let header = Some(local.header(header_revision));
-            let answer = RangeBody { header, kvs: &chunk.kvs, more: chunk.more, count: total }.stream_answer();
-            drop(chunk);
-            return answers.send(answer).await;
+            let body = RangeBody { header, kvs: &chunk.kvs, more: chunk.more, count: total };
+            answers.send(body.stream_answer()).await?;
+            return Ok(());
         };
         let body = RangeBody { header: None, kvs: &chunk.kvs, more: false, count: 0 };
         options.limit = next_chunk(options.limit, body.encoded_len(), local.config().max_request_bytes);
         options.limit = options.limit.min(limit - sent);
         keys = rest;
-        let answer = body.stream_answer();
-        // Its key-values would keep their files on the disk while the client does not read.
-        drop(chunk);
-        answers.send(answer).await?;
+        answers.send(body.stream_answer()).await?;
     }
 }
 
