@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dolmen_types::conditions::CertificateFault;
 use rustls::{AlertDescription as Alert, CertificateError, Error, OtherError, PeerIncompatible};
-use rustls_pki_types::UnixTime;
+use rustls_pki_types::{ServerName, UnixTime};
 
 use crate::date;
 
@@ -95,7 +95,11 @@ fn certificate_text(error: &CertificateError, name: &str) -> String {
         CertificateError::ExpiredContext { time, not_after } => dates_text(*time, "after", *not_after),
         CertificateError::NotValidYetContext { time, not_before } => dates_text(*time, "before", *not_before),
         CertificateError::Expired | CertificateError::NotValidYet => EXPIRED.to_owned(),
-        CertificateError::NotValidForNameContext { presented, .. } => names_text(presented, name),
+        CertificateError::NotValidForNameContext { expected, presented } => match expected {
+            // It is not the host's name if the certificate had to name a domain.
+            ServerName::DnsName(expected) => names_text(presented, expected.as_ref()),
+            _ => names_text(presented, name),
+        },
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "certificate specifies an incompatible key usage".to_owned()
         }

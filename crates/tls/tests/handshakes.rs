@@ -416,6 +416,10 @@ fn a_server_from_the_records_of_a_domain_must_name_the_domain_or_a_host_in_it() 
         let host_name = ServerName::try_from(host).expect("a name");
         let verdict = verifier.with_domain(Some("Store.test.")).verify_server_cert(&shown, &[], &host_name, &[], now);
         assert_eq!(verdict.is_ok(), is_accepted, "{host} as {named}: {verdict:?}");
+        if let Err(error) = verdict {
+            let wanted = if host.ends_with(".store.test") { host } else { "store.test" };
+            assert!(handshake_text(&error, host).ends_with(&format!("valid for {named}, not {wanted}")), "{error}");
+        }
     }
 }
 
