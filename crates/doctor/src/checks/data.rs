@@ -14,8 +14,9 @@ const REPLACE: &str = "Confirm that the other members are healthy and have a quo
      with an empty data directory.";
 const RESTORE: &str = "Save a snapshot of every member first: each may hold writes that the others lack. \
      Then decide which is right, and restore its snapshot on all members.";
-const UPGRADE: &str = "Replace and restore nothing yet: releases up to 0.6.0 can report this although the data is equal. \
-     Upgrade all members as the guide \"Upgrade\" describes, and run doctor again.";
+const UPGRADE: &str = "Read the member's log first. If it says that only \"applied entries\" differ, replace and restore \
+     nothing: releases up to 0.6.0 can report that although the data is equal. Upgrade all members as the guide \"Upgrade\" \
+     describes, and run doctor again.";
 
 pub fn alarms(cluster: &Cluster) -> Option<Verdict> {
     check_cluster("whether an alarm is raised", || {
@@ -126,7 +127,13 @@ pub fn divergence(cluster: &Cluster) -> Option<Verdict> {
             let name = &member.name;
             // Releases without this metric also compared the founding entries, which differ between right members.
             let is_proven = do_keys_differ || member.metric("dolmen_comparisons_total").is_ok();
-            let fix = |proven| if is_proven { proven } else { UPGRADE };
+            let fix = |proven: &str| {
+                if is_proven {
+                    proven.to_owned()
+                } else {
+                    format!("{UPGRADE} If it names anything else, the data differs. {proven}")
+                }
+            };
             Ok(match member.metric("dolmen_divergence")? as i64 {
                 0 => return member_passes(member, "agrees"),
                 1 => Verdict::fail(format!("{name} differs from other members, and no majority agrees."))

@@ -231,6 +231,22 @@ fn the_hashes_of_etcd_prove_nothing_while_no_member_has_keys() {
     assert_eq!(status_of_hashes("dolmen_", [0, 0, 0]), "fail");
 }
 
+#[test]
+fn the_upgrade_is_advised_only_for_what_may_be_a_false_alarm_of_an_earlier_release() {
+    let advises_upgrade = |divergence: &str, own_hash: u32| {
+        let mut cluster = healthy();
+        metrics(&mut cluster, "divergence 0", divergence);
+        hash(&mut cluster, 1).hash = own_hash;
+        let found = findings(&cluster).into_iter().find(|finding| finding.check == "data.divergence");
+        let fix = found.expect("members of Dolmen").fix;
+        assert!(fix.contains("remove the member"), "{fix}");
+        fix.contains("Upgrade all members")
+    };
+    assert!(advises_upgrade("divergence 2", 0));
+    assert!(!advises_upgrade("divergence 2", 1));
+    assert!(!advises_upgrade("divergence 2\ndolmen_comparisons_total 2", 0));
+}
+
 fn first(report: &Report) -> String {
     let Finding { status, check, summary, .. } = &report.findings[0];
     format!("{} {check}: {summary}", status.name())
@@ -561,22 +577,6 @@ fn advice_is_safe_and_claims_no_more_than_is_known() {
         (|c| isolate(c, Reason::Timeout), "fail members.quorum", "may still accept writes", ""),
         (|c| isolate(c, Reason::Refused), "fail members.quorum", "first confirm", "ctl rescue"),
         (both_alarms, "fail data.alarms", "CORRUPT", ""),
-        (|c| metrics(c, "divergence 0", "divergence 1"), "fail data.divergence", "Upgrade all members", ""),
-        (
-            |c| metrics(c, "divergence 0", "divergence 2\ndolmen_comparisons_total 2"),
-            "fail data.divergence",
-            "remove the member",
-            "",
-        ),
-        (
-            |c| {
-                metrics(c, "divergence 0", "divergence 2");
-                hash(c, 1).hash = 1;
-            },
-            "fail data.divergence",
-            "remove the member",
-            "",
-        ),
         (
             |c| {
                 metrics(c, "divergence 0", "divergence 1");
