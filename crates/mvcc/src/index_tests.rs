@@ -214,3 +214,35 @@ fn a_replay_keeps_the_leases_of_puts_that_are_not_compacted() {
     assert_eq!(index.earlier_leases.get(Revision::new(1, 0)), None);
     assert_eq!((index.lease(&key), index.attached()), (None, Vec::new()));
 }
+
+/// The root of an index with keys of the given length, which differ in their first bytes.
+fn ascending(keys: u16, key_bytes: usize) -> Inner {
+    let mut index = Index::new();
+    for number in 0..keys {
+        let mut key = number.to_be_bytes().to_vec();
+        key.resize(key_bytes, b'x');
+        index.put(&key, Slot::new(Revision::new(2, number.into()), false).expect("in bounds"), None);
+    }
+    let Node::Inner(root) = index.root else { panic!("the root is a leaf") };
+    root
+}
+
+#[test]
+fn a_leaf_is_split_by_the_number_of_short_keys_and_by_the_bytes_of_long_ones() {
+    for (key_bytes, expected) in [(8, FANOUT / 2..=FANOUT), (LEAF_BYTES / 4, 2..=4)] {
+        let root = ascending(200, key_bytes);
+        let (_, finished) = root.children.split_last().expect("a child");
+        for child in finished {
+            let Node::Leaf(leaf) = &*child.node else { panic!("the tree has one level of inner nodes") };
+            assert!(expected.contains(&leaf.states.len()), "{} keys of {key_bytes} bytes", leaf.states.len());
+        }
+    }
+}
+
+#[test]
+fn a_range_that_ends_before_it_begins_spans_no_child() {
+    let root = ascending(200, 2);
+    let (first, last) = (Some(&[0, 0][..]), Some(&[0, 199][..]));
+    assert_eq!(root.span(first, last), Some((0, root.children.len() - 1)));
+    assert_eq!(root.span(last, first), None);
+}

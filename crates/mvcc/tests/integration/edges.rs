@@ -483,3 +483,20 @@ fn the_history_of_a_few_keys_is_read_without_that_of_others() {
     assert_eq!(visited(KeyRange::From("quiet/".into())), [first, last]);
     assert_eq!(visited(KeyRange::Range("busy/".into(), "busy0".into())).len(), 102, "many keys are read from the log");
 }
+
+#[test]
+fn a_reader_visits_each_of_many_keys_once() {
+    let (mut store, _) = open(&SimDisk::new(1), small_options());
+    let keys: Vec<Bytes> = (0..5000).map(|number| format!("{number:04}").into()).collect();
+    let mut txn = store.begin();
+    for key in &keys {
+        txn.put(key, b"v", None);
+    }
+    txn.finish();
+    let mut seen = Vec::new();
+    let visited = store.reader().read().for_each_meta(&KeyRange::From(Bytes::new()), |meta| {
+        seen.push(Bytes::copy_from_slice(meta.key));
+        std::ops::ControlFlow::Continue(())
+    });
+    assert!(visited.is_ok() && seen == keys, "{} keys", seen.len());
+}

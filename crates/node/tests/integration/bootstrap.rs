@@ -9,7 +9,9 @@ use std::sync::Arc;
 use common::{TICK, found};
 use dolmen_env::{Disk, Fault, Mono, PowerLoss, SimDisk};
 use dolmen_node::wal_steps::append_all;
-use dolmen_node::{Bootstrap, Input, StartError, Started};
+use dolmen_node::{Bootstrap, Input, Layout, StartError, Started};
+use dolmen_revlog::Applied;
+use dolmen_types::LogPosition;
 
 fn start(disk: &SimDisk, founders: u64) -> Result<Started, StartError> {
     begin(disk, founders, found(founders))
@@ -144,5 +146,19 @@ fn a_store_without_its_log_is_refused() {
     }
     for founders in [1, 3] {
         assert!(matches!(start(&disk, founders), Err(StartError::MissingLog { .. })), "{founders} founders");
+    }
+}
+
+#[test]
+fn only_revisions_that_no_entry_wrote_make_a_store_of_the_first_term_a_restored_one() {
+    let disk = SimDisk::new(0);
+    assert_eq!(members_after(start(&disk, 1).expect("starts"), "a first start"), 1);
+    let layout = Layout::new(Path::new("/data"), None);
+    for (is_from_batch, has_revisions) in [(false, false), (false, true), (true, false), (true, true)] {
+        let stored = Applied { position: LogPosition::new(1, 1), is_from_batch, has_revisions };
+        match dolmen_node::check_log(&disk, &layout, stored, false) {
+            Err(StartError::RestoredStore { .. }) => assert!(has_revisions && !is_from_batch, "{stored:?}"),
+            other => assert!(other.is_ok() && (is_from_batch || !has_revisions), "{stored:?}: {other:?}"),
+        }
     }
 }

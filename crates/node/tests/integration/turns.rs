@@ -107,6 +107,8 @@ struct Group {
     /// The members that stopped by themselves, and why.
     stopped: BTreeMap<u64, StopReason>,
     replies: BTreeMap<u64, Reply>,
+    /// What each member last reported about the answer to an entry: its size, or its error.
+    answers: BTreeMap<u64, Result<Option<usize>, dolmen_machine::ApplyError>>,
     next_slot: u64,
     /// Snapshots that were sent, all of them lost.
     snapshots: usize,
@@ -135,6 +137,7 @@ impl Group {
             members,
             stopped: BTreeMap::new(),
             replies: BTreeMap::new(),
+            answers: BTreeMap::new(),
             next_slot: 0,
             snapshots: 0,
             peers: BTreeMap::new(),
@@ -195,6 +198,7 @@ impl Group {
             idle &= effects.log_reads.is_empty();
             self.snapshots += effects.snapshots.len();
             self.peers.extend(effects.peers.map(|peers| (*id, peers)));
+            self.answers.extend(effects.applied.map(|done| (*id, done.answer)));
             if let Some(job) = effects.history {
                 idle = false;
                 member.node.step(Mono(self.now), Input::Scanned(job.run()));

@@ -671,3 +671,25 @@ fn a_group_bootstraps_from_nothing() {
     assert_eq!(group.members[0].machine, group.members[1].machine);
     assert!(group.node(1).bootstrap(&peers).is_err());
 }
+
+#[test]
+fn a_late_acknowledgement_of_compacted_entries_does_not_end_the_wait_for_a_snapshot() {
+    let mut group = Group::led(|_| {});
+    let known = group.node(3).raft().last_index().get();
+    group.lose = |message| message.to == 3;
+    for _ in 0..10 {
+        group.node(1).propose(Bytes::from_static(b"x")).unwrap();
+        group.settle();
+    }
+    group.members[0].snapshot(0);
+    group.node(1).report_unreachable(3);
+    group.lose = |message| is(message, MsgSnap);
+    group.beat(1);
+
+    let last = group.node(1).raft().last_index().get();
+    for (index, resumes) in [(known + 1, false), (last, true)] {
+        group.node(1).step(Message { index, ..message(MsgAppResp, 3, 1, TERM) }).unwrap();
+        group.node(1).propose(Bytes::from_static(b"x")).unwrap();
+        assert_eq!(group.members[0].work().iter().any(|sent| sent.to == 3), resumes, "acknowledged {index}");
+    }
+}

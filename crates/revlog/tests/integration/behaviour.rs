@@ -666,3 +666,15 @@ fn a_start_on_a_full_disk_makes_the_rename_of_its_manifest_durable() {
     assert_ne!(older, newer);
     assert_eq!(disk.read(&manifest).unwrap(), newer);
 }
+
+#[test]
+fn a_store_that_cannot_be_read_is_not_reported_as_missing() {
+    let disk = SimDisk::new(1);
+    let copy = dir().with_file_name("copy");
+    disk.create_dir_all(&copy).unwrap();
+    assert!(matches!(dolmen_revlog::link(&disk, &dir(), &copy), Err(Error::Missing { .. })));
+    drop(open(&disk, small()));
+    disk.inject(Fault::Eio { after: 0 });
+    assert!(matches!(dolmen_revlog::link(&disk, &dir(), &copy), Err(Error::Io { .. })));
+    dolmen_revlog::link(&disk, &dir(), &copy).unwrap();
+}

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use dolmen_env::{Disk, Mono, OpenMode, RealDisk, Rng, SimDisk};
-use dolmen_revlog::{Batch, Error, Hint, Log, NewRecord, Options};
-use dolmen_types::Revision;
+use dolmen_revlog::{Batch, Error, Hint, Log, NewRecord, Options, Tables};
+use dolmen_types::{Index, Revision, Term};
 
 use crate::common::{batch, dead, dir, live, put, small, sync, tombstone};
 
@@ -202,4 +202,25 @@ fn a_damaged_footer_and_record_cost_the_history_but_no_live_record() {
     store.restart();
     assert!(store.stored().is_superset(&current));
     RealDisk.remove_dir_all(&store.dir).unwrap();
+}
+
+#[test]
+fn a_large_history_does_not_keep_expired_records_in_a_small_segment() {
+    let options = Options { segment_bytes: 256 << 10, history_bytes: 1 << 20, ..small() };
+    let mut store = Store::new(SimDisk::new(1), dir(), options);
+    let record = |main, key| put(main, 0, key, &[7; 120]);
+    let mut builder = store.log().replace();
+    (2..=11).for_each(|main| builder.push(record(main, "early")).unwrap());
+    let replacement = builder.finish(Tables::default(), Index::new(11), Term::new(1), None).unwrap();
+    drop(store.log().install(replacement).unwrap());
+    store.log().append(batch(12, (12..=700).map(|main| record(main, "late")).collect()));
+    for (index, superseded) in [(13, 2..11), (14, 12..700)] {
+        store.log().append(Batch { compact: Some(superseded.end), ..batch(index, Vec::new()) });
+        store.log().mark_dead(&superseded.map(|main| Revision::new(main, 0)).collect::<Vec<_>>());
+    }
+
+    store.log().forget_history(11);
+    store.settle(Hint::Sync);
+    let stored = store.stored();
+    assert_eq!((stored.first(), stored.len()), (Some(&Revision::new(11, 0)), 690));
 }

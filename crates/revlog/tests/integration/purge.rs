@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use dolmen_env::{Disk, Mono, SimDisk};
-use dolmen_revlog::{Batch, Hint, Log, NewRecord, Options};
-use dolmen_types::{KeyRange, Revision};
+use dolmen_revlog::{Batch, Hint, Job, JobKind, Log, NewRecord, Options, Tables};
+use dolmen_types::{Index, KeyRange, Revision, Term};
 
 use crate::common::{batch, dead, dir, live, put, settle, small, tombstone};
 
@@ -147,4 +147,47 @@ fn a_purge_removes_nothing_before_the_batch_that_records_it_is_durable() {
         (log.index(), log.reader().view().metas(Revision::default(), i64::MAX).count()),
         (before, records().len())
     );
+}
+
+#[test]
+fn a_purge_wakes_an_idle_log() {
+    let mut log = filled(&SimDisk::new(1));
+    finish(&mut log);
+    assert_eq!(log.next_due(), None);
+    purge(&mut log);
+    assert_eq!(log.next_due(), Some(Mono(0)));
+}
+
+/// Requests a purge that finds nothing, and returns its job for the first segment.
+fn first_job_of_a_purge(log: &mut Log, now: Mono) -> Job {
+    log.purge(KeyRange::Single("absent".into()), PURGE);
+    loop {
+        let job = log.next_job(now, Hint::Sync).expect("the purge has a segment to check");
+        if job.kind() == JobKind::Reclaim {
+            return job;
+        }
+        log.finish_job(job.run().unwrap());
+    }
+}
+
+#[test]
+fn a_result_from_before_an_install_does_not_advance_a_later_purge() {
+    let mut log = filled(&SimDisk::new(1));
+    finish(&mut log);
+    let now = Mono::from_millis(100_000);
+    let outdated = first_job_of_a_purge(&mut log, now).run().unwrap();
+    let mut builder = log.replace();
+    records().into_iter().for_each(|(record, _)| builder.push(record).unwrap());
+    let replacement = builder.finish(Tables::default(), Index::new(500), Term::new(2), Some(PURGE)).unwrap();
+    drop(log.install(replacement).unwrap());
+
+    let running = first_job_of_a_purge(&mut log, now);
+    log.finish_job(outdated);
+    while let Some(job) = log.next_job(now, Hint::Sync) {
+        assert_ne!(job.kind(), JobKind::Reclaim, "the first segment is not done");
+        log.finish_job(job.run().unwrap());
+    }
+    log.finish_job(running.run().unwrap());
+    live(&mut log, now, Mono(u64::MAX)).unwrap();
+    assert!(!log.is_purging());
 }

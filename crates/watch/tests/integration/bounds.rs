@@ -2,12 +2,16 @@
 
 use crate::common;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use common::{Op, Store, settle};
 use dolmen_types::KeyRange;
-use dolmen_watch::{CloseReason, Config, Connection, CreateRequest, Drained, Hub, Limits, Outbox, StreamId};
+use dolmen_watch::{
+    CloseReason, Config, Connection, CreateRequest, Drained, Event, History, HistoryError, Hub, Limits, Outbox,
+    StreamId,
+};
 
 /// No turn touches more watchers than this.
 const TURN: u64 = 4096;
@@ -433,4 +437,47 @@ fn a_history_scan_starts_no_revision_beyond_its_bytes() {
     while hub.work(&store).expect("readable") {}
     // A megabyte has ten pairs of revisions.
     assert_eq!(read(&mut hub, 0, &outbox), 10);
+}
+
+/// Refuses every scan, and says that its history begins with this revision.
+struct Refusing(i64);
+
+impl History for Refusing {
+    fn current(&self) -> i64 {
+        11
+    }
+
+    fn compact_revision(&self) -> i64 {
+        self.0
+    }
+
+    fn scan(
+        &self,
+        _: &[&KeyRange],
+        from: i64,
+        _: i64,
+        _: &mut dyn FnMut(Event) -> ControlFlow<()>,
+    ) -> Result<(), HistoryError> {
+        Err(HistoryError::Compacted { from })
+    }
+
+    fn previous(&self, _: &Bytes, _: i64) -> Result<Option<Bytes>, HistoryError> {
+        Ok(None)
+    }
+}
+
+#[test]
+fn a_refused_scan_is_an_error_unless_a_compaction_explains_it() {
+    let mut store = Store::default();
+    for _ in 0..10 {
+        store.commit(vec![put("k", 1)]);
+    }
+    for (first_revision, is_explained) in [(5, false), (6, true)] {
+        let mut hub = Hub::new(Config { near_revisions: 0, ..Config::default() }, 11);
+        let _outbox = open(&mut hub, 0);
+        hub.create(StreamId(0), CreateRequest { start_revision: 5, ..single("k") }, 11, -1);
+        while hub.work(&store).expect("readable") {}
+        let scan = hub.next_scan().expect("the watcher is behind");
+        assert_eq!(hub.scanned(scan.run(&Refusing(first_revision))).is_ok(), is_explained);
+    }
 }

@@ -433,3 +433,79 @@ fn the_mark_that_releases_the_log_is_synced() {
     let releasing: Vec<_> = group.hanging[&leader].iter().filter(|job| job.release.is_some()).collect();
     assert!(matches!(releasing[..], [job] if job.snapshot.is_some() && job.must_sync));
 }
+
+#[test]
+fn a_follower_with_a_full_disk_learns_that_its_last_entry_is_committed() {
+    let mut group = Group::new();
+    let leader = group.elect(&[1, 2, 3]);
+    let full = 1 + leader % 3;
+    group.wait(1);
+    group.lose = Box::new(move |message| message.to == full && message.entries.is_empty());
+    group.put(leader, "k", "v");
+    group.pause();
+    assert!(group.get(full, "k").unwrap().is_empty());
+
+    let node = &mut group.members.get_mut(&full).unwrap().node;
+    node.shared().set_disk_space(DiskSpace::Out, 0);
+    let (term, index) = (node.raft().term().get(), node.raft().raft().last_index().get());
+    let kind = MessageType::MsgApp as i32;
+    let append = Message {
+        r#type: kind,
+        from: leader,
+        to: full,
+        term,
+        log_term: term,
+        index,
+        commit: index,
+        ..Message::default()
+    };
+    node.step(Mono(group.now), Input::Peer(append));
+    group.settle();
+    assert_eq!(group.get(full, "k").unwrap().len(), 1);
+}
+
+#[test]
+fn a_turn_reports_the_size_or_the_error_of_its_first_answer() {
+    let mut group = Group::new();
+    let leader = group.elect(&[1, 2, 3]);
+    group.wait(1);
+    group.put(leader, "k", &"v".repeat(1000));
+    let mut answer = |put: PutRequest| {
+        group.propose(leader, InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() });
+        group.answers.remove(&leader).expect("the leader has applied it")
+    };
+    let size = answer(PutRequest { key: "k".into(), prev_kv: true, ..PutRequest::default() });
+    assert!(matches!(size, Ok(Some(1000..1100))), "{size:?}");
+    let refused = answer(PutRequest { key: "k".into(), lease: 7, ..PutRequest::default() });
+    assert!(refused.is_err(), "{refused:?}");
+}
+
+#[test]
+fn a_large_deletion_waits_for_a_store_that_is_behind() {
+    const KEYS: usize = 4000;
+    let mut group = Group::with(&|config| config.log_bytes = 2 << 20);
+    let leader = group.elect(&[1, 2, 3]);
+    let put = |number| {
+        let put = PutRequest { key: format!("key/{number:02000}").into(), ..PutRequest::default() };
+        RequestOp { request: Some(Op::RequestPut(put)) }
+    };
+    for first in (0..KEYS).step_by(100) {
+        let txn = TxnRequest { success: (first..first + 100).map(put).collect(), ..TxnRequest::default() };
+        group.propose(leader, InternalRaftRequest { txn: Some(txn), ..InternalRaftRequest::default() });
+    }
+    group.wait(1);
+
+    group.hanging_stores.insert(leader, Vec::new());
+    let all = DeleteRangeRequest { key: "key/".into(), range_end: "key0".into(), prev_kv: false };
+    let slot = group.propose(leader, InternalRaftRequest { delete_range: Some(all), ..InternalRaftRequest::default() });
+    let machine = group.members[&leader].node.machine();
+    assert!(machine.is_busy() && !group.replies.contains_key(&slot));
+    assert!(machine.store().log_ref().backlog_bytes() < 4 << 20);
+
+    for job in group.hanging_stores.remove(&leader).unwrap() {
+        let done = job.run().unwrap();
+        group.members.get_mut(&leader).unwrap().node.step(Mono(group.now), Input::StoreDone(done));
+    }
+    group.wait(1);
+    assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
+}
