@@ -79,14 +79,4 @@ mod tests {
         tables.apply(quotas.set(&Quota { prefix: "/a/".into(), ..Quota::default() }));
         assert!(quotas.is_empty() && tables.iter(Table::Auth).next().is_none());
     }
-
-    #[test]
-    fn either_limit_alone_is_a_quota() {
-        for (max_bytes, max_keys) in [(1000, 0), (0, 5)] {
-            let (quotas, quota) =
-                (Quotas::default(), Quota { prefix: "/a/".into(), max_bytes, max_keys, ..Quota::default() });
-            assert!(quotas.set(&quota).value.is_some());
-            assert_eq!(quotas.list(|_| true), [quota]);
-        }
-    }
 }

@@ -589,14 +589,4 @@ mod tests {
         bytes[4096 + 512..4096 + 1024].fill(0);
         assert!(has_zero_sector(&bytes, 4096));
     }
-
-    #[test]
-    fn the_padding_counts_as_part_of_the_last_sector_as_in_etcd() {
-        // The second sector has the last byte of the record, and seven bytes of padding.
-        let header = (0x87_u64 << 56 | 505).to_le_bytes();
-        for (padding, is_torn) in [(0, true), (1, false)] {
-            let frame = [&header[..], &[3; 504], &[0], &[padding; 7]].concat();
-            assert_eq!(has_zero_sector(&frame, 0), is_torn);
-        }
-    }
 }

@@ -202,22 +202,4 @@ mod tests {
             assert_eq!(indexes(&segment[..segment.len() - 100]), [1, 2, 3, 4, 5, 6, 7, 0]);
         }
     }
-
-    #[test]
-    fn damage_names_its_entry_unless_the_write_was_torn() {
-        let claims = |bytes: &[u8]| {
-            let mut found = Vec::new();
-            scan_segment(bytes, 0, &mut |piece| {
-                if let Piece::Damage { entry, .. } = piece {
-                    found.push(entry);
-                }
-            });
-            found
-        };
-        let mut segment = etcd_segment(8);
-        segment[6800] ^= 1;
-        assert_eq!(claims(&segment), [Some(LogPosition::new(7, 2))]);
-        segment[6656..7168].fill(0);
-        assert_eq!(claims(&segment), [None]);
-    }
 }

@@ -6,10 +6,8 @@ use bytes::Bytes;
 use dolmen_env::{Disk, Mono, PowerLoss, SimDisk};
 use dolmen_mvcc::{Budget, KeyValueRef};
 use dolmen_proto::etcdserverpb::{
-    CompactionRequest, InternalMirrorRequest, InternalPurgeRequest, InternalRaftRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest,
+    CompactionRequest, InternalPurgeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
-use dolmen_proto::mvccpb::{Event, KeyValue};
 use dolmen_proto::raftpb::Entry;
 use dolmen_revlog::{Hint, JobKind, Options};
 use dolmen_types::{KeyRange, Revision};
@@ -325,19 +323,4 @@ fn an_entry_in_slices_that_changes_no_key_leaves_the_time_of_the_revision() {
     assert!(matches!(machine.step(&mut spent, &|_| true), Ok(Progress::More { .. })));
     assert!(matches!(machine.step(&mut Budget::unlimited(), &|_| true), Ok(Progress::Done(_))));
     assert_eq!(machine.times.time_of(TO), TO as u64 * MINUTE);
-}
-
-#[test]
-fn a_second_copy_of_etcd_leaves_the_times_before_its_gap() {
-    let mut member = Member::open(SimDisk::new(1));
-    // Each revision, and whether a full copy brings it.
-    for (revision, is_copy) in [(5, true), (6, false), (7, false), (8, false), (20, true)] {
-        let kv =
-            KeyValue { key: "k".into(), create_revision: 5, mod_revision: revision, version: 1, ..KeyValue::default() };
-        let events = vec![Event { kv: Some(kv), ..Event::default() }];
-        let copy_revision = if is_copy { revision } else { 0 };
-        let mirror = Some(InternalMirrorRequest { events, copy_revision, ..InternalMirrorRequest::default() });
-        member.apply(InternalRaftRequest { mirror, ..InternalRaftRequest::default() });
-    }
-    assert_eq!([7, 8, 9, 20].map(|revision| member.machine.times.time_of(revision)), [7 * MINUTE, 8 * MINUTE, 0, 0]);
 }

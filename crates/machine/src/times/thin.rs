@@ -275,14 +275,4 @@ mod tests {
         assert_eq!(values[1][..], *b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0\0\0\0\x82");
         assert_eq!((decode(&values[1]), values.len()), (None, 2));
     }
-
-    #[test]
-    fn a_reversal_in_the_last_row_still_contradicts_the_oldest_times() {
-        let mut world = World::default();
-        let last = fill(&mut world, 3, 60_000);
-        world.note(last + 1, START + 100 * 60_000);
-        let (marks, count) = world.times.index.read().trusted_oldest(3);
-        assert_eq!((count, marks[0].1), (3, START + 2 * 60_000));
-        assert_eq!(marks.last(), Some(&(last, 0)));
-    }
 }

@@ -9,7 +9,8 @@ use common::{arc, dir, entries, entry, new_disk, open, snapshot, state};
 use dolmen_env::{Disk, OpenMode, PowerLoss, Rng, SimDisk};
 use dolmen_proto::raftpb::{Entry, HardState};
 use dolmen_proto::walpb::{Record, Snapshot};
-use dolmen_wal::{Wal, WalError, inspect};
+use dolmen_types::LogPosition;
+use dolmen_wal::{Piece, Wal, WalError, inspect, scan_segment};
 use prost::Message;
 
 /// Writes records as etcd does.
@@ -290,4 +291,46 @@ fn an_empty_directory_is_not_a_log() {
     assert!(!Wal::exists(&disk, dir()).unwrap());
     Wal::create(arc(&disk), dir(), common::IDS, common::OPTIONS).unwrap();
     assert_eq!(disk.read_dir(dir()).unwrap(), ["0000000000000000-0000000000000000.wal"]);
+}
+
+/// The entry that each damaged record claims to be.
+fn damaged_entries(bytes: &[u8]) -> Vec<Option<LogPosition>> {
+    let mut found = Vec::new();
+    scan_segment(bytes, 0, &mut |piece| {
+        if let Piece::Damage { entry, .. } = piece {
+            found.push(entry);
+        }
+    });
+    found
+}
+
+#[test]
+fn damage_names_its_entry_unless_the_write_was_torn() {
+    let mut etcd = Etcd::first_segment();
+    etcd.entries(&[entry(1, 2, 1500)]);
+    etcd.bytes[600] ^= 1;
+    assert_eq!(damaged_entries(&etcd.bytes), [Some(LogPosition::new(1, 2))]);
+    etcd.bytes[512..1024].fill(0);
+    assert_eq!(damaged_entries(&etcd.bytes), [None]);
+}
+
+#[test]
+fn the_padding_is_part_of_a_sector_that_looks_torn() {
+    let with_entry = |len| {
+        let mut etcd = Etcd::first_segment();
+        etcd.entries(&[Entry { data: vec![3; len].into(), ..entry(1, 2, 0) }]);
+        etcd.bytes
+    };
+    // The shortest entry that reaches the second sector has one byte there, and seven bytes of padding.
+    let mut bytes = (400..512).map(with_entry).find(|bytes| bytes.len() > 512).unwrap();
+    assert_eq!(bytes[512..], [3, 0, 0, 0, 0, 0, 0, 0]);
+    let reopened = |bytes: &[u8]| {
+        let disk = new_disk(1);
+        put(&disk, 0, 0, &padded(bytes));
+        open(&disk, (0, 0))
+    };
+    bytes[512] = 0;
+    assert!(reopened(&bytes).unwrap().1.entries.is_empty());
+    bytes[519] = 1;
+    assert_eq!(corrupt_at(reopened(&bytes)), Etcd::first_segment().bytes.len() as u64);
 }
