@@ -368,9 +368,8 @@ impl Machine {
         let floor = self.store.log_ref().history_floor();
         self.times.forget_before(floor, &mut self.ops);
         self.authors.forget_before(floor, &mut self.ops);
-        // A backfill that runs lowers the floor, and one that is still to come must apply the purges at the floor.
+        // A backfill that runs lowers the floor.
         if self.backfill_progress().lock().is_none() {
-            let floor = if self.times.reach(floor) { floor } else { floor - 1 };
             self.purges.forget_before(floor, &mut self.store, &mut self.ops);
         }
     }

@@ -194,6 +194,8 @@ fn a_purge_is_forgotten_only_when_no_restart_brings_back_its_time() {
         let mut member = source();
         member.purge("secret");
         member.run_jobs(12);
+        member.put("other");
+        member.compact();
         for _ in 0..rounds {
             member.machine.forget_history(100 * MINUTE);
             member.put("other");
@@ -201,9 +203,23 @@ fn a_purge_is_forgotten_only_when_no_restart_brings_back_its_time() {
         }
         let member = member.crash();
         has_forgotten = member.are_purges_done().is_empty();
-        assert!(!has_forgotten || member.floor() == TO, "after {rounds} rounds");
+        assert!(!has_forgotten || member.floor() > TO, "after {rounds} rounds");
     }
     assert!(has_forgotten);
+}
+
+/// It may have removed a deletion of that revision, which readers of the changes must be told.
+#[test]
+fn a_purge_stays_known_while_the_history_begins_at_its_revision() {
+    let mut member = source();
+    member.purge("secret");
+    member.run_jobs(12);
+    for _ in 0..5 {
+        member.machine.forget_history(100 * MINUTE);
+        member.put("other");
+        member.run_jobs(3);
+    }
+    assert_eq!((member.floor(), member.are_purges_done()), (TO, vec![true]));
 }
 
 #[test]
