@@ -502,10 +502,6 @@ fn a_large_deletion_waits_for_a_store_that_is_behind() {
     assert!(machine.is_busy() && !group.replies.contains_key(&slot));
     assert!(machine.store().log_ref().backlog_bytes() < 4 << 20);
 
-    for job in group.hanging_stores.remove(&leader).unwrap() {
-        let done = job.run().unwrap();
-        group.members.get_mut(&leader).unwrap().node.step(Mono(group.now), Input::StoreDone(done));
-    }
-    group.wait(1);
+    super::leading::resume_store(&mut group, leader);
     assert!(matches!(group.replies.get(&slot), Some(Reply::Applied(Ok(_)))));
 }

@@ -140,7 +140,7 @@ fn put_many(group: &mut Group, id: u64, count: usize) -> Vec<u64> {
     (0..count).map(|_| group.put(id, "k", &"v".repeat(10_000))).collect()
 }
 
-fn resume_store(group: &mut Group, id: u64) {
+pub(super) fn resume_store(group: &mut Group, id: u64) {
     for job in group.hanging_stores.remove(&id).unwrap() {
         let done = job.run().unwrap();
         group.members.get_mut(&id).unwrap().node.step(Mono(group.now), Input::StoreDone(done));
