@@ -370,6 +370,10 @@ impl Machine {
         self.authors.forget_before(floor, &mut self.ops);
         // A backfill that runs lowers the floor.
         if self.backfill_progress().lock().is_none() {
+            // The purges at the floor are still needed by a backfill that is to come. After a later compaction, they
+            // may also have removed a deletion of that revision, which readers of the changes must be told.
+            let is_compacted_beyond = self.store.compact_revision().is_some_and(|compact| compact > floor);
+            let floor = if is_compacted_beyond || !self.times.reach(floor) { floor - 1 } else { floor };
             self.purges.forget_before(floor, &mut self.store, &mut self.ops);
         }
     }

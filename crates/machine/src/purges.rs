@@ -148,10 +148,9 @@ impl Purges {
     }
 
     /// Removes completed purges that no longer affect a history which begins at `floor`, once that floor is durable.
-    /// A purge at the floor still does: it may have removed a deletion of that revision, and a later backfill must apply it.
     pub(crate) fn forget_before(&self, floor: i64, store: &mut Store, ops: &mut Vec<TableOp>) {
         let (mut rows, log) = (self.rows.write(), store.log());
-        let has_expired = |row: &Row, floor: i64| row.purge.done && row.purge.revision < floor;
+        let has_expired = |row: &Row, floor: i64| row.purge.done && row.purge.revision <= floor;
         let (before, durable_floor) = (rows.len(), log.durable_floor().min(floor));
         let gone = rows.extract_if(.., |row| has_expired(row, durable_floor));
         ops.extend(gone.map(|row| TableOp { value: None, ..row.op() }));

@@ -1,7 +1,7 @@
 //! Tells a key that did not exist from one whose value may have been purged. A member leaves both out of a past state.
 //!
-//! A member lists a purge from the moment at which it is applied, until its history begins at the purge's revision. Either
-//! may happen during a read.
+//! A member lists a purge from the moment at which it is applied, at least until its history begins at the purge's revision.
+//! The listing may begin or end during a read.
 
 use bytes::Bytes;
 use dolmen_cli::escape;

@@ -326,7 +326,7 @@ pub async fn purge(call: &Call, message: Bytes) -> Result<Answer, Status> {
     if local.node().purges().list().len() >= MAX_PURGES {
         let text = format!(
             "dolmen: the limit of {MAX_PURGES} purges is reached: wait until older purges expire with the history, \
-             and cover more keys with each purge. A purge expires only after a later compaction"
+             and cover more keys with each purge"
         );
         return Err(Status::owned(Code::ResourceExhausted, text));
     }

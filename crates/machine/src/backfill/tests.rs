@@ -194,8 +194,6 @@ fn a_purge_is_forgotten_only_when_no_restart_brings_back_its_time() {
         let mut member = source();
         member.purge("secret");
         member.run_jobs(12);
-        member.put("other");
-        member.compact();
         for _ in 0..rounds {
             member.machine.forget_history(100 * MINUTE);
             member.put("other");
@@ -203,23 +201,29 @@ fn a_purge_is_forgotten_only_when_no_restart_brings_back_its_time() {
         }
         let member = member.crash();
         has_forgotten = member.are_purges_done().is_empty();
-        assert!(!has_forgotten || member.floor() > TO, "after {rounds} rounds");
+        assert!(!has_forgotten || member.floor() == TO, "after {rounds} rounds");
     }
     assert!(has_forgotten);
 }
 
-/// It may have removed a deletion of that revision, which readers of the changes must be told.
+/// It may have removed a deletion of that revision, but only if a later compaction has superseded that deletion.
 #[test]
-fn a_purge_stays_known_while_the_history_begins_at_its_revision() {
-    let mut member = source();
-    member.purge("secret");
-    member.run_jobs(12);
-    for _ in 0..5 {
-        member.machine.forget_history(100 * MINUTE);
-        member.put("other");
-        member.run_jobs(3);
+fn a_purge_at_the_floor_stays_known_only_after_a_later_compaction() {
+    for (is_compacted_again, listed) in [(true, vec![true]), (false, vec![])] {
+        let mut member = source();
+        member.purge("secret");
+        if is_compacted_again {
+            member.put("other");
+            member.compact();
+        }
+        member.run_jobs(12);
+        for _ in 0..5 {
+            member.machine.forget_history((TO as u64 + 1) * MINUTE);
+            member.put("other");
+            member.run_jobs(3);
+        }
+        assert_eq!((member.floor(), member.are_purges_done()), (TO, listed));
     }
-    assert_eq!((member.floor(), member.are_purges_done()), (TO, vec![true]));
 }
 
 #[test]

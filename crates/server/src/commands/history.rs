@@ -256,7 +256,8 @@ async fn show(
     if others > 0 {
         note(format!("(and {others} more gaps like these)"));
     }
-    past::warn_of_purges(&past.client, coverage, &keys, from.max(first.revision), "changes").await?;
+    // A purge can remove a deletion of its own revision, so those at the first listed revision count too.
+    past::warn_of_purges(&past.client, coverage, &keys, from.max(first.revision) - 1, "changes").await?;
     if is_empty && link.printer.format() == Format::Simple {
         let more = if one_key { "; --prefix includes all keys that begin with this one" } else { "" };
         note(format!("(no changes{})", if view.author.is_some() { " by this author" } else { more }));

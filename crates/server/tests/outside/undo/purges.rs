@@ -85,6 +85,17 @@ fn a_purge_says_which_keys_it_covers_and_what_stays() {
 }
 
 #[test]
+fn changes_from_the_revision_of_a_purge_name_it() {
+    let server = Server::start();
+    script(&server, "put secret leaked");
+    let purged_to = put(&server, "secret", "rotated") + 1;
+    script(&server, "history purge secret;put secret again");
+
+    server.run(&format!("history secret --since rev:{purged_to}")).ok().names("the key secret was purged");
+    server.run(&format!("history secret --since rev:{}", purged_to + 1)).ok().omits("purged");
+}
+
+#[test]
 fn undo_and_restore_points_name_a_purge() {
     let server = Server::start();
     let at = put(&server, "rotated", "leaked");
