@@ -16,7 +16,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::disk::{Attachment, Disk, DiskFile, DiskLock, OpenMode};
-use crate::known_files::{FileId, KnownFiles, Opened, Pin};
+use crate::known_files::{FileId, KnownFiles, Opened, Pin, Placement};
 use crate::real::{RealDisk, RealFile, free_bytes, lock_file};
 use crate::shortage::retry_on_shortage;
 
@@ -64,10 +64,10 @@ impl AnchoredDisk {
 
     /// Whether the paths still lead to the anchored directories, and to the selected files in them for which `matters`
     /// holds. Changes that were made through this disk do not count.
-    pub fn is_in_place(&self, opened: Opened, matters: impl Fn(&Path) -> bool) -> bool {
+    pub fn placement(&self, opened: Opened, matters: impl Fn(&Path) -> bool) -> Placement {
         let anchors = self.anchors();
-        let has_its_path = |anchor: &Anchor| anchor.opened.get().is_none_or(|(_, id)| id.is_at(&anchor.path));
-        anchors.directories.iter().all(has_its_path) && anchors.files.are_in_place(opened, matters)
+        let check = |anchor: &Anchor| anchor.opened.get().map(|(_, id)| id.check_at(&anchor.path));
+        anchors.directories.iter().filter_map(check).fold(anchors.files.placement(opened, matters), Placement::min)
     }
 
     fn anchors(&self) -> Arc<Anchors> {
@@ -303,7 +303,7 @@ mod tests {
         }
 
         fn is_in_place(&self) -> [bool; 2] {
-            [Opened::ForWriting, Opened::Ever].map(|opened| self.disk.is_in_place(opened, |_| true))
+            [Opened::ForWriting, Opened::Ever].map(|opened| self.disk.placement(opened, |_| true) == Placement::InPlace)
         }
     }
 
@@ -365,6 +365,21 @@ mod tests {
         assert_eq!(member.is_in_place(), [true, false], "deleted");
         fs::write(store.join("pinned"), "").unwrap();
         assert_eq!(member.is_in_place(), [true, false], "replaced");
+    }
+
+    #[test]
+    fn a_path_that_cannot_be_followed_proves_nothing_and_hides_no_other_change() {
+        let member = Member::new("unknown");
+        let placement = || member.disk.placement(Opened::Ever, |_| true);
+        for name in ["member/a", "member/store/b"] {
+            member.disk.write_atomic(&member.path(name), b"").unwrap();
+        }
+        fs::rename(member.path("member/store"), member.path("aside")).unwrap();
+        // Unlike a missing permission, a loop also stops root.
+        std::os::unix::fs::symlink("store", member.path("member/store")).unwrap();
+        assert_eq!(placement(), Placement::Unknown);
+        fs::remove_file(member.path("member/a")).unwrap();
+        assert_eq!(placement(), Placement::Displaced);
     }
 
     #[test]

@@ -24,13 +24,24 @@ impl FileId {
         Self { device: metadata.dev(), inode: metadata.ino() }
     }
 
-    /// Whether `path` leads to this file. Other errors than a missing name prove no change.
-    pub fn is_at(self, path: &Path) -> bool {
+    /// Whether `path` leads to this file.
+    pub fn check_at(self, path: &Path) -> Placement {
         match path.metadata() {
-            Ok(found) => Self::of(&found) == self,
-            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+            Ok(found) if Self::of(&found) == self => Placement::InPlace,
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Placement::Unknown,
+            Ok(_) | Err(_) => Placement::Displaced,
         }
     }
+}
+
+/// Whether a path leads to a known file. The result for several files is the least of theirs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Placement {
+    /// The path leads to another file, or to none.
+    Displaced,
+    /// The path cannot be followed, for example without permission. That proves neither.
+    Unknown,
+    InPlace,
 }
 
 /// A selection of the files that this process has opened, and has not removed.
@@ -92,7 +103,7 @@ impl KnownFiles {
     }
 
     /// Whether the selected files still have their names.
-    pub fn are_in_place(&self, opened: Opened, matters: impl Fn(&Path) -> bool) -> bool {
+    pub fn placement(&self, opened: Opened, matters: impl Fn(&Path) -> bool) -> Placement {
         let is_selected =
             |path: &Path, known: &Known| (opened == Opened::Ever || known.writer.strong_count() > 0) && matters(path);
         let selected: Vec<(PathBuf, FileId)> = (self.0.lock().iter())
@@ -101,6 +112,7 @@ impl KnownFiles {
             .collect();
         // Another thread may have changed the name meanwhile.
         let is_still_known = |path: &Path, id: FileId| self.0.lock().get(path).is_some_and(|known| known.id == id);
-        selected.iter().all(|(path, id)| id.is_at(path) || !is_still_known(path, *id))
+        let check = |(path, id): &(PathBuf, FileId)| Some(id.check_at(path)).filter(|_| is_still_known(path, *id));
+        selected.iter().filter_map(check).fold(Placement::InPlace, Placement::min)
     }
 }

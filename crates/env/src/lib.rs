@@ -39,7 +39,7 @@ pub use anchored::AnchoredDisk;
 pub use ballast::{BallastDisk, BallastLevel, ShortageHandler};
 pub use clock::RealClock;
 pub use disk::{Attachment, Disk, DiskFile, DiskLock, Need, OpenMode, WRITE_BACK_BYTES, is_full};
-pub use known_files::{FileId, Opened};
+pub use known_files::{FileId, Opened, Placement};
 pub use mapping::Mapping;
 pub use memory::{Memory, ReleaseThrottle};
 pub use owner::{OwnerKeepingDisk, inherit_owner};

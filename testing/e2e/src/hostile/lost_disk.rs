@@ -124,11 +124,16 @@ fn moved(world: &World) -> Result<String> {
         let aside = aside.display();
         shell(&dir, &format!("mv {path} {aside}"))?;
         wait::until(THRESHOLD, || probe(world, &at, "/readyz", 503))?;
-        shell(&dir, &format!("cp -a {aside} {path}"))?;
-        // The member looks once a second.
-        std::thread::sleep(Duration::from_secs(3));
-        probe(world, &at, "/readyz", 503).map_err(|why| format!("it serves on a copy of {path}: {why}"))?;
-        shell(&dir, &format!("rm -r {path}; mv {aside} {path}"))?;
+        // A loop of links cannot be followed, just like a copy that root has not yet given to the member's user.
+        for replace in [format!("ln -s $(basename {path}) {path}"), format!("cp -a {aside} {path}")] {
+            shell(&dir, &replace)?;
+            // The member looks once a second.
+            std::thread::sleep(Duration::from_secs(3));
+            probe(world, &at, "/readyz", 503)
+                .map_err(|why| format!("it does not wait after `{replace}`: {why}: {}", cluster.said(0)))?;
+            shell(&dir, &format!("rm -r {path}"))?;
+        }
+        shell(&dir, &format!("mv {aside} {path}"))?;
         wait::until(THRESHOLD, || has_keys(world, &at, count + 1))
             .map_err(|why| format!("{why}: {}", cluster.said(0)))?;
     }

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dolmen_env::{Disk as _, DiskLock, FileId, Opened, RealDisk};
+use dolmen_env::{Disk as _, DiskLock, FileId, Opened, Placement, RealDisk};
 use parking_lot::Mutex;
 
 use crate::process::storage::Storage;
@@ -13,7 +13,7 @@ use crate::process::storage::Storage;
 /// For how long a lock file must be missing before it is created again. Somebody may be deleting its whole directory.
 const LOCK_DELAY: Duration = Duration::from_secs(1);
 
-/// The files of a running member. The methods may block on I/O, and take no I/O error for a change.
+/// The files of a running member. The methods may block on I/O.
 pub struct Files {
     pub storage: Storage,
     locks: Mutex<Vec<Lock>>,
@@ -27,22 +27,31 @@ impl Files {
     }
 
     /// Whether the directories, the MANIFEST and the files that are being written are at their paths, and no other
-    /// process has the lock.
+    /// process has the lock. An I/O error does not count as a change.
     pub fn are_in_place(&self) -> bool {
-        self.has(Opened::ForWriting)
+        self.placement(Opened::ForWriting) != Placement::Displaced && self.keep_locks()
     }
 
-    /// Like [`Files::are_in_place`], for every file with data. The process may then give up what it has in memory.
+    /// Like [`Files::are_in_place`], for every file with data. The process may then give up what it has in memory, so
+    /// after an I/O error the answer is no.
     pub fn are_complete(&self) -> bool {
-        self.has(Opened::Ever) && self.locks.lock().iter().all(|lock| lock.missing_since.is_none())
+        self.placement(Opened::Ever) == Placement::InPlace
+            && self.keep_locks()
+            && self.locks.lock().iter().all(|lock| lock.missing_since.is_none())
     }
 
-    fn has(&self, opened: Opened) -> bool {
-        let Storage { disk, files, layout, .. } = &self.storage;
-        files.is_in_place(opened, has_data)
-            && files.is_in_place(Opened::Ever, is_manifest)
-            && dolmen_node::is_initialized(&RealDisk, layout).unwrap_or(true)
-            && self.locks.lock().iter_mut().all(|lock| lock.keep(|path| disk.lock(path)))
+    fn placement(&self, opened: Opened) -> Placement {
+        let Storage { files, layout, .. } = &self.storage;
+        let initialized = match dolmen_node::is_initialized(&RealDisk, layout) {
+            Ok(true) => Placement::InPlace,
+            Ok(false) => Placement::Displaced,
+            Err(_) => Placement::Unknown,
+        };
+        initialized.min(files.placement(opened, has_data)).min(files.placement(Opened::Ever, is_manifest))
+    }
+
+    fn keep_locks(&self) -> bool {
+        self.locks.lock().iter_mut().all(|lock| lock.keep(|path| self.storage.disk.lock(path)))
     }
 }
 
@@ -72,7 +81,7 @@ impl Lock {
 
     /// Returns false if another process has the lock.
     fn keep(&mut self, lock: impl FnOnce(&Path) -> std::io::Result<DiskLock>) -> bool {
-        if self.id.is_at(&self.path) {
+        if self.id.check_at(&self.path) != Placement::Displaced {
             self.missing_since = None;
             return true;
         }
