@@ -100,7 +100,7 @@ impl Repository {
     /// `Url`.
     pub fn check_url(url: &str) -> Result<(), Error> {
         match location::store(url, false) {
-            Ok(_) | Err(Error::NoRepository { .. }) => Ok(()),
+            Ok(_) | Err(Error::NoRepository { .. } | Error::Store { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }

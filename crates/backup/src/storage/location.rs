@@ -10,13 +10,14 @@ use crate::error::{Error, UrlProblem};
 use crate::format::encrypt::{Identities, Keys, Recipients};
 use crate::storage::access::Access;
 use crate::storage::cloud::{Bucket, Environment, Failure, Rules};
-use crate::storage::directory::Directory;
+use crate::storage::directory::{Directory, if_exists};
 use crate::storage::driver::Driver;
 
 /// The store that `url` means. `create`: makes a folder that is not there; see [`Access`].
 ///
 /// # Errors
-/// `Url` if it is invalid or names a file that cannot be read, and `NoRepository` if the directory does not exist.
+/// `Url` if it is invalid or names a file that cannot be read, `NoRepository` if the directory does not exist, and `Store` if
+/// that cannot be told.
 pub(crate) fn store(url: &str, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
     store_in(&Environment::of_process(), url, create)
 }
@@ -158,7 +159,9 @@ fn open_folder(url: &str, path: &Path, create: bool) -> Result<Arc<dyn ObjectSto
             why: UrlProblem::of_io(&error).within("cannot make the folder"),
         })?;
     }
-    if !path.is_dir() {
+    let found = if_exists(path.metadata())
+        .map_err(|error| Error::Store { object: path.display().to_string(), why: error.to_string() })?;
+    if !found.is_some_and(|found| found.is_dir()) {
         return Err(Error::NoRepository { url: url.into() });
     }
     let store =
@@ -185,6 +188,16 @@ mod tests {
         assert_eq!(take_option("/b?to=1", "to"), ("/b".into(), Some("1".into())));
         let url = "s3://b?to=1&encrypt-to=x&token=y&to=2";
         assert_eq!(take_option(url, "to"), ("s3://b?encrypt-to=x&token=y".into(), Some("2".into())));
+    }
+
+    #[test]
+    fn a_folder_that_cannot_be_reached_is_not_missing_and_no_invalid_url() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        // Unlike a missing permission, a loop also stops root.
+        std::os::unix::fs::symlink("mount", scratch.path().join("mount")).expect("a link");
+        let url = scratch.path().join("mount/backups").display().to_string();
+        assert!(matches!(store(&url, false), Err(Error::Store { .. })));
+        assert!(crate::Repository::check_url(&url).is_ok());
     }
 
     #[test]
