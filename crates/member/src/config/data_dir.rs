@@ -11,8 +11,13 @@ fn has_member(dir: &Path) -> bool {
     ["member", "member.imported"].iter().any(|name| dir.join(name).exists())
 }
 
+/// Whether a directory exists, but cannot be searched for a member.
+fn is_unreadable(dir: &Path) -> bool {
+    dir.is_dir() && dir.join("member").try_exists().is_err()
+}
+
 /// Returns the directory that was `given`, or else the value of [`DEFAULT_VARIABLE`], or else etcd's default. Data at etcd's
-/// default is preferred to an empty start.
+/// default is preferred to an empty start. So is a directory there that cannot be read, on which the start then fails.
 ///
 /// # Errors
 /// The variable's directory has no data, and several other places have.
@@ -28,7 +33,9 @@ pub fn choose(given: &str, default: Option<PathBuf>, name: &str) -> Result<PathB
         }
         return Ok(default);
     }
-    Ok(find(&etcds, &[&default, Path::new(".")])?.map_or_else(|| default.clone(), |at| at.join(etcds)))
+    let parents = [&default, Path::new(".")];
+    let unreadable = || parents.into_iter().find(|parent| is_unreadable(&parent.join(&etcds)));
+    Ok(find(&etcds, &parents)?.or_else(unreadable).map_or_else(|| default.clone(), |at| at.join(&etcds)))
 }
 
 /// The directory against which a member's relative directories are resolved. The working directory of etcd's image is
@@ -86,6 +93,19 @@ mod tests {
         std::fs::remove_dir_all(&volume).expect("removed");
         assert_eq!(beside, Ok(volume.join("m.etcd")));
         assert_eq!(in_use, Ok(volume));
+    }
+
+    #[test]
+    fn a_member_does_not_start_empty_beside_a_directory_that_it_cannot_read() {
+        let volume = tempfile::tempdir().expect("a folder");
+        let (default, etcds) = (volume.path().to_owned(), volume.path().join("m.etcd"));
+        std::fs::create_dir(&etcds).expect("a folder");
+        assert_eq!(choose("", Some(default.clone()), "m"), Ok(default.clone()), "it is empty");
+        // Unlike a missing permission, a loop also stops root.
+        std::os::unix::fs::symlink("member", etcds.join("member")).expect("a link");
+        assert_eq!(choose("", Some(default.clone()), "m"), Ok(etcds));
+        std::fs::create_dir(default.join("member")).expect("a folder");
+        assert_eq!(choose("", Some(default.clone()), "m"), Ok(default), "it has a member");
     }
 
     #[test]
