@@ -34,8 +34,9 @@ const PACKAGES: [&str; 11] = [
 /// The folder with the files that the tests read, and sometimes write.
 const TREE: &str = "kubernetes";
 /// The certificates of the test servers: a module, and a folder in it.
-const CERTIFICATES: [(&str, &str); 2] = [
+const CERTIFICATES: [(&str, &str); 3] = [
     (MODULE, "cmd/kube-apiserver/app/testing/testdata"),
+    (MODULE, "pkg/controlplane/apiserver/samples/generic/server/testing/testdata"),
     ("k8s.io/apiextensions-apiserver", "pkg/cmd/server/testing/testdata"),
 ];
 const LIMIT: Duration = Duration::from_secs(900);
