@@ -7,7 +7,11 @@ use crate::nextest;
 use crate::run::{self, Result};
 
 /// The section ends at the next heading of this level.
-const HEADING: &str = "\n## Promises and results\n";
+pub const HEADING: &str = "\n## Promises and results\n";
+/// In a result, this precedes the commit of the earlier binary on which the check ran.
+pub const CANDIDATE: &str = "The build was a release candidate, ";
+pub const DID_NOT_RUN: &str = "**Did not run";
+const PASSED: &str = "Passed.";
 
 /// The binary that the page is about.
 pub struct Build<'a> {
@@ -18,8 +22,12 @@ pub struct Build<'a> {
 
 pub struct Row {
     pub promise: &'static Promise,
-    /// The commit of the earlier binary on which the check ran, if it did not run on the final one.
-    pub candidate: Option<String>,
+    pub result: String,
+}
+
+/// What is recorded about the check of a promise on one binary.
+pub struct Records {
+    pub promise: &'static Promise,
     /// The attempts at each part of its stages, the oldest first. A part that is still due has none.
     pub parts: Vec<Vec<Attempt>>,
 }
@@ -36,12 +44,12 @@ pub fn update(page: &str, build: &Build<'_>, rows: &[Row]) -> Result<String> {
          `{hash}`.\n\
          Where a check takes a sample, the hash of the tested binary selects it, and the result gives its size.\n"
     );
-    if rows.iter().any(|row| row.candidate.is_some()) {
+    if rows.iter().any(|row| row.result.contains(CANDIDATE)) {
         text += "A release candidate is an earlier build of this version. A check that names one was not repeated on the final build.\n";
     }
     text += "\n| promise | check | result |\n|---|---|---|\n";
     for row in rows {
-        text += &format!("| {} | {} | {} |\n", row.promise.text, row.promise.check, row.result());
+        text += &format!("| {} | {} | {} |\n", row.promise.text, row.promise.check, row.result);
     }
     Ok(text + after)
 }
@@ -49,7 +57,13 @@ pub fn update(page: &str, build: &Build<'_>, rows: &[Row]) -> Result<String> {
 impl Row {
     /// A line that says why the check has not passed.
     pub fn problem(&self) -> Option<String> {
-        self.judge().err().map(|verdict| format!("{}: {verdict}", self.promise.text))
+        (!self.result.starts_with(PASSED)).then(|| format!("{}: {}", self.promise.text, self.result))
+    }
+}
+
+impl Records {
+    pub fn has_begun(&self) -> bool {
+        self.parts.iter().any(|attempts| !attempts.is_empty())
     }
 
     fn last_attempts(&self) -> Vec<&Attempt> {
@@ -70,8 +84,8 @@ impl Row {
         let has_begun = last.iter().any(|attempt| attempt.passed().is_some());
         match unpassed().find_map(|attempt| obstacle(attempt)).map(in_cell) {
             Some(why) if has_begun => Err(format!("**Did not finish:** {why}.")),
-            Some(why) => Err(format!("**Did not run:** {why}.")),
-            None if last.is_empty() => Err("**Did not run.**".into()),
+            Some(why) => Err(format!("{DID_NOT_RUN}:** {why}.")),
+            None if last.is_empty() => Err(format!("{DID_NOT_RUN}.**")),
             None if last.len() < self.parts.len() || unpassed().next().is_some() => Err("**Did not finish.**".into()),
             None if last.iter().any(|it| it.is_dirty()) => Err("**Ran on sources with uncommitted changes.**".into()),
             None if self.figures().is_none() => Err("**Passed, but did not report its figures.**".into()),
@@ -79,9 +93,9 @@ impl Row {
         }
     }
 
-    fn result(&self) -> String {
+    pub fn result(&self) -> String {
         let last = self.last_attempts();
-        let mut sentences = vec![self.judge().err().unwrap_or_else(|| "Passed.".to_owned())];
+        let mut sentences = vec![self.judge().err().unwrap_or_else(|| PASSED.to_owned())];
         if last.iter().any(|attempt| attempt.end.is_some() && obstacle(attempt).is_none()) {
             sentences.extend(self.figures());
             let repeats = last.iter().flat_map(|it| &it.notes).filter(|note| note.contains(run::REPEATED)).count();
@@ -91,7 +105,6 @@ impl Row {
         let earlier = self.parts.iter().flat_map(|attempts| attempts.iter().rev().skip(1));
         let failures = earlier.filter(|it| it.end.is_some() && it.passed().is_none() && obstacle(it).is_none()).count();
         sentences.extend(counted(failures as u64, "earlier attempt failed", "earlier attempts failed"));
-        sentences.extend(self.candidate.iter().map(|commit| format!("The build was a release candidate, {commit}.")));
         sentences.join(" ")
     }
 }
@@ -129,13 +142,14 @@ mod tests {
     const SKIPPED: &str = "begin c\nnote sim: SKIPPED: no qemu\nend 0 0 1 1;  SKIPPED: no qemu  FAILED: not listed\n";
 
     fn row(parts: &[&str]) -> Row {
-        Row { promise: &AGREEMENT, candidate: None, parts: parts.iter().map(|text| attempts::parse(text)).collect() }
+        let records = Records { promise: &AGREEMENT, parts: parts.iter().map(|text| attempts::parse(text)).collect() };
+        Row { promise: &AGREEMENT, result: records.result() }
     }
 
     #[test]
     fn a_result_is_the_sum_of_its_parts() {
         let row = row(&[PASSED, PASSED]);
-        assert_eq!((row.result().as_str(), row.problem()), ("Passed. Of 2,000 seeds, 0 failed.", None));
+        assert_eq!((row.result.as_str(), row.problem()), ("Passed. Of 2,000 seeds, 0 failed.", None));
     }
 
     #[test]
@@ -158,7 +172,7 @@ mod tests {
             (&["begin c\nend 1 1 0 0;"], "**Passed, but did not report its figures.**"),
         ];
         for (parts, result) in cases {
-            assert_eq!(row(parts).result(), result);
+            assert_eq!(row(parts).result, result);
             assert!(row(parts).problem().is_some(), "{result}");
         }
     }
@@ -167,7 +181,7 @@ mod tests {
     fn a_pass_hides_no_failed_attempt_skip_or_repeat() {
         let last = PASSED.replace("end 60 1 0 0", "note a: SKIPPED: b\nnote c: REPEATED: d\nend 60 1 0 1");
         assert_eq!(
-            row(&[&format!("{SKIPPED}{FAILED}begin c\n{FAILED}{last}")]).result(),
+            row(&[&format!("{SKIPPED}{FAILED}begin c\n{FAILED}{last}")]).result,
             "Passed. Of 1,000 seeds, 0 failed. One test was skipped. One run of a test was repeated. 2 earlier attempts failed."
         );
     }
@@ -176,7 +190,7 @@ mod tests {
     fn only_its_section_of_the_page_changes() -> Result {
         let build = Build { version: "0.9.0", commit: "c2", hash: "abc" };
         let page = format!("# Title\n{HEADING}\nold results\n\n## Limits\n\nThey stay.\n");
-        let rows = [row(&[PASSED]), Row { candidate: Some("c1".into()), ..row(&[PASSED]) }];
+        let rows = [row(&[PASSED]), Row { promise: &AGREEMENT, result: format!("Passed. {CANDIDATE}c1.") }];
         let text = update(&page, &build, &rows)?;
         assert!(text.starts_with("# Title\n\n## Promises") && !text.contains("old results"), "{text}");
         assert!(
