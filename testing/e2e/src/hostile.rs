@@ -18,6 +18,7 @@ pub mod divergent;
 mod failover;
 mod growing;
 mod hanging;
+mod hanging_share;
 mod idle_connections;
 mod large_requests;
 mod log_disk;
@@ -76,6 +77,7 @@ const SCENARIOS: &[Scenario] = &[
     growing::INTO_GO,
     growing::WITH_GO,
     discovery::SCENARIO,
+    hanging_share::SCENARIO,
     quota::SCENARIO,
     rescue::SCENARIO,
     restored::SCENARIO,

@@ -99,10 +99,7 @@ impl Repository {
     /// # Errors
     /// `Url`.
     pub fn check_url(url: &str) -> Result<(), Error> {
-        match location::store(url, false) {
-            Ok(_) | Err(Error::NoRepository { .. } | Error::Store { .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
+        location::check(url)
     }
 
     /// The URL for the repository of a cluster, which may not exist yet: `url`, or a separate folder below it if another

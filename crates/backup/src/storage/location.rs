@@ -24,6 +24,27 @@ pub(crate) fn store(url: &str, create: bool) -> Result<Arc<dyn ObjectStore>, Err
 
 /// As [`store`]. The environment records the files that were read.
 pub(super) fn store_in(environment: &Environment, url: &str, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
+    match parse(environment, url)? {
+        Location::Folder(path) => open_folder(url, path, create),
+        Location::Bucket(store) => Ok(store),
+    }
+}
+
+/// Checks `url` and the files that its options name. It does not touch a folder, because a network share can hang.
+///
+/// # Errors
+/// `Url`.
+pub(crate) fn check(url: &str) -> Result<(), Error> {
+    parse(&Environment::of_process(), url).map(drop)
+}
+
+/// A location that has not been accessed yet.
+enum Location<'u> {
+    Folder(&'u Path),
+    Bucket(Arc<dyn ObjectStore>),
+}
+
+fn parse<'u>(environment: &Environment, url: &'u str) -> Result<Location<'u>, Error> {
     let wrong = |why: UrlProblem| Error::Url { url: url.to_owned(), why };
     keys(url)?;
     if let Some(path) = folder(url) {
@@ -31,11 +52,11 @@ pub(super) fn store_in(environment: &Environment, url: &str, create: bool) -> Re
             Some((name, _)) => {
                 Err(wrong(format!("unknown option {name:?}: a directory takes only encrypt-to and identity").into()))
             }
-            None => open_folder(url, path, create),
+            None => Ok(Location::Folder(path)),
         };
     }
     let bucket = Bucket::parse(place(url)).ok_or_else(|| wrong(CHOICES.into()))?;
-    bucket.store(&store_options(url), environment).map_err(wrong)
+    bucket.store(&store_options(url), environment).map(Location::Bucket).map_err(wrong)
 }
 
 /// See [`Bucket::lifecycle_rules`]; a directory has none.
