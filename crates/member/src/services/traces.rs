@@ -98,9 +98,7 @@ impl Sender {
         }
         // If the collector is unavailable, stopping does not wait for it.
         while self.accepted {
-            while let Some(span) = spans.try_recv().ok().filter(|_| batch.len() < BATCH) {
-                batch.push(span);
-            }
+            fill_now(&mut batch, &mut spans);
             if batch.is_empty() {
                 return;
             }
@@ -148,6 +146,12 @@ async fn fill(batch: &mut Vec<Span>, spans: &mut mpsc::Receiver<Span>) {
             return;
         }
     }
+}
+
+/// Fills a batch with the spans that are already queued.
+fn fill_now<T>(batch: &mut Vec<T>, spans: &mut mpsc::Receiver<T>) {
+    let room = BATCH.saturating_sub(batch.len());
+    batch.extend(std::iter::from_fn(|| spans.try_recv().ok()).take(room));
 }
 
 fn request(tracing: &Tracing, batch: Vec<Span>) -> otlp::ExportTraceServiceRequest {
@@ -235,6 +239,15 @@ fn attribute(key: &str, value: Value) -> otlp::KeyValue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_batch_leaves_the_next_span_in_the_queue() {
+        let (sender, mut spans) = mpsc::channel(BATCH + 1);
+        (0..=BATCH).for_each(|span| sender.try_send(span).expect("there is room"));
+        let mut batch = Vec::new();
+        fill_now(&mut batch, &mut spans);
+        assert_eq!((batch.len(), spans.try_recv()), (BATCH, Ok(BATCH)));
+    }
 
     #[test]
     fn codes_have_the_names_of_the_protocol() {
