@@ -6,14 +6,14 @@ use std::process::Command;
 use crate::namespaces;
 use crate::run::{self, Result};
 
-const NEEDED: (u32, u32) = (1, 26);
+const NEEDED: (u32, u32) = (1, 27);
 
 /// Checks that Go is installed and new enough.
 ///
 /// # Errors
 /// It is not; the error says what to do.
 pub fn check() -> Result {
-    let remedy = "install Go 1.26 or newer and put its bin folder on PATH";
+    let remedy = "install Go 1.27 or newer and put its bin folder on PATH";
     let said = run::text(Command::new("go").arg("version")).map_err(|_| format!("Go is missing: {remedy}"))?;
     match version(&said) {
         Some(found) if found >= NEEDED => Ok(()),
@@ -188,8 +188,6 @@ pub fn build(binaries: &[GoBinary]) -> Result {
 pub fn command(folder: &Path) -> Command {
     let mut go = namespaces::downloader("go");
     go.current_dir(folder).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly -trimpath -buildvcs=false");
-    // Kubernetes 1.38 needs a newer Go, which its `go.mod` pins.
-    go.env("GOTOOLCHAIN", "auto");
     go
 }
 

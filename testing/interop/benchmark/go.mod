@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/benchmark
 
-go 1.26
+go 1.27.0
 
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect

@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/cilium
 
-go 1.26.6
+go 1.27.0
 
 require github.com/cilium/cilium v1.20.6
 

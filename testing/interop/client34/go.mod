@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/client34
 
-go 1.26
+go 1.27.0
 
 // Release 3.4.13, whose tag is not a valid module version.
 require go.etcd.io/etcd v0.5.0-alpha.5.0.20200910180754-dd1b699fc489

@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/client350
 
-go 1.26
+go 1.27.0
 
 require go.etcd.io/etcd/client/v3 v3.5.0
 

@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/etcd35
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdutl/v3
@@ -81,3 +81,5 @@ require (
 	gopkg.in/yaml.v2 v2.4.0 // indirect
 	sigs.k8s.io/yaml v1.2.0 // indirect
 )
+
+godebug default=go1.26

@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/etcd36
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/beorn7/perks v1.0.1 // indirect
@@ -78,3 +78,5 @@ tool (
 	go.etcd.io/etcd/etcdutl/v3
 	go.etcd.io/etcd/server/v3
 )
+
+godebug default=go1.26

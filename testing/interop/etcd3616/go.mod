@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/etcd3616
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/beorn7/perks v1.0.1 // indirect
@@ -70,3 +70,5 @@ require (
 )
 
 tool go.etcd.io/etcd/server/v3
+
+godebug default=go1.26

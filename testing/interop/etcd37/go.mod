@@ -1,6 +1,6 @@
 module dolmen.invalid/interop/etcd37
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect
@@ -87,3 +87,5 @@ tool (
 	go.etcd.io/etcd/etcdutl/v3
 	go.etcd.io/etcd/server/v3
 )
+
+godebug default=go1.26

@@ -2,8 +2,6 @@ module dolmen.invalid/interop/kubernetes138
 
 go 1.27.0
 
-toolchain go1.27.3
-
 require (
 	cel.dev/cel-go v0.33.4 // indirect
 	cel.dev/expr v0.25.3 // indirect

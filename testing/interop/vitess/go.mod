@@ -1,8 +1,8 @@
 module dolmen.invalid/interop/vitess
 
-go 1.26.8
+go 1.27.0
 
-require vitess.io/vitess v0.24.4
+require vitess.io/vitess v0.24.5
 
 require (
 	github.com/DataDog/datadog-agent/comp/core/tagger/origindetection v0.77.3 // indirect
