@@ -13,7 +13,7 @@ const PAGES: &str = "crates/console/web";
 const NODE_CLIENT: &str = "testing/clients/node/client.js";
 const README_PICTURE: &str = "docs/images/console.png";
 
-pub const NPM: Need = Need::Program("npm", "install Node.js 20.19 or newer");
+pub const NPM: Need = Need::Program("npm", "install Node.js 26 or newer");
 pub const CHROMIUM: Need = Need::Program("chromium", "install the package chromium");
 
 /// Runs `cargo xtask console`.

@@ -41,7 +41,7 @@ static ALL: &[Stage] = &[
         .needs(&[Need::Program("shellcheck", "install the package shellcheck")])
         .runs(lint::shell),
     stage("ruff", &[Ci], "format and lint the Python clients")
-        .needs(&[Need::Program("ruff", "conda-forge has it")])
+        .needs(&[Need::Program("ruff", "PyPI has it")])
         .runs(lint::python),
     stage("actionlint", &[Ci], "lint the hosted workflows")
         .needs(&[Need::Program("actionlint", "conda-forge has it")])
@@ -247,7 +247,7 @@ static ALL: &[Stage] = &[
         &[Gate, Proves(&promises::LIBRARIES)],
         "six client libraries through a kill, a rolling restart and a compaction, beside etcd",
     )
-    .needs(&[Need::Program("javac", "install a JDK"), Need::Program("mvn", "install the package maven")])
+    .needs(&[Need::Program("javac", "install a JDK 25"), Need::Program("mvn", "install Maven 3.10")])
     .runs(|| e2e(&["libraries"])),
     stage(
         "salvage",
@@ -330,7 +330,7 @@ static ALL: &[Stage] = &[
     stage("mixed", &[Nightly], "etcd's tests/common on mixed clusters").needs(SERVER_AND_GO).runs(|| e2e(&["mixed"])),
     stage("e2e", &[Nightly], "etcd's tests/e2e").needs(SERVER_AND_GO).runs(|| e2e(&["e2e"])),
     stage("buckets", &[Nightly], "backups in an emulated S3 bucket with Object Lock")
-        .needs(&[Need::Server, Need::Go, Need::Program("python3", "install Python 3 with venv and pip")])
+        .needs(&[Need::Server, Need::Go, Need::Program("python3", "install Python 3.15 with venv and pip")])
         .runs(|| e2e(&["buckets"])),
     stage("stores", &[Nightly], "a full cycle of backups on MinIO, under the guide's policy, and on Azurite")
         .needs(&[Need::Server])

@@ -62,7 +62,7 @@ public final class JetcdClient {
                 return await(client.getKVClient().put(bytes(words[1]), bytes(words[1]))).getHeader().getRevision();
             }
             case "get" -> {
-                return await(client.getKVClient().get(bytes(words[1]))).getKvs().get(0).getModRevision();
+                return await(client.getKVClient().get(bytes(words[1]))).getKvs().getFirst().getModRevision();
             }
             case "lock" -> {
                 return lock(words[1]);
@@ -109,7 +109,7 @@ public final class JetcdClient {
         long lease = await(client.getLeaseClient().grant(TTL_SECONDS)).getID();
         await(client.getKVClient().put(key, key, PutOption.builder().withLeaseId(lease).build()));
         var observer = Observers.<LeaseKeepAliveResponse>builder()
-            .onNext(response -> record("renewed"))
+            .onNext(_ -> record("renewed"))
             .onError(error -> {
                 if (error instanceof EtcdException known && known.getErrorCode() == ErrorCode.NOT_FOUND) {
                     record("lost");
@@ -124,11 +124,11 @@ public final class JetcdClient {
         try {
             var pending = client.getLockClient().lock(bytes("/locks/jetcd"), lease);
             lockKeys.put(owner, pending.get(LOCK_WAIT_SECONDS, SECONDS).getKey());
-        } catch (TimeoutException stillWaiting) {
+        } catch (TimeoutException _) {
             await(client.getLeaseClient().revoke(lease));
             return "busy";
         }
-        client.getLeaseClient().keepAlive(lease, Observers.observer(response -> {}));
+        client.getLeaseClient().keepAlive(lease, Observers.observer(_ -> {}));
         return "held";
     }
 

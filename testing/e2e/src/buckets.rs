@@ -10,7 +10,7 @@ use crate::namespaces;
 use crate::run::{self, Result, Scratch};
 
 /// A PyPI package that emulates S3.
-const MOTO: &str = "moto[s3,server]==5.2.5";
+const MOTO: &str = "moto[s3,server]==5.2.7";
 
 /// Time limit for moto to start.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,9 +11,9 @@
 static int (*real)(clockid_t, struct timespec *);
 static const volatile int64_t *offset;
 
-__attribute__((constructor)) static void load(void) {
+[[gnu::constructor]] static void load() {
     int file = open(getenv("CLOCK_OFFSET"), O_RDONLY);
-    void *mapped = mmap(NULL, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
+    void *mapped = mmap(nullptr, sizeof *offset, PROT_READ, MAP_SHARED, file, 0);
     if (mapped == MAP_FAILED) abort();
     close(file);
     offset = mapped;

@@ -35,7 +35,11 @@ impl Clock {
         let failed = |error: std::io::Error| format!("cannot write to {}: {error}", dir.display());
         run::make_dir(&dir.join("real"))?;
         run::write(&dir.join("clock.c"), include_str!("clock.c"))?;
-        run::text(Command::new("cc").args(["-shared", "-fPIC", "-o", "clock.so", "clock.c", "-ldl"]).current_dir(dir))?;
+        run::text(
+            Command::new("cc")
+                .args(["-std=c23", "-shared", "-fPIC", "-o", "clock.so", "clock.c", "-ldl"])
+                .current_dir(dir),
+        )?;
         for name in ["etcd", "etcdctl", "etcdutl"] {
             run::place(server, &dir.join("real").join(name))?;
             let variables = r#"LD_PRELOAD="$dir/clock.so" CLOCK_OFFSET="$dir/offset""#;

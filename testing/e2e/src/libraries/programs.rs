@@ -90,7 +90,7 @@ pub fn install() -> Result {
     install_language("java", |dir| {
         let arguments = ["--batch-mode", "--quiet", "dependency:copy-dependencies", "-DoutputDirectory=lib"];
         run::run(downloader("mvn").args(arguments).current_dir(dir))?;
-        let arguments = ["-Xlint:all", "-Werror", "-cp", "lib/*", "JetcdClient.java"];
+        let arguments = ["--release", "25", "-Xlint:all", "-Werror", "-cp", "lib/*", "JetcdClient.java"];
         run::run(Command::new("javac").args(arguments).current_dir(dir))
     })
 }
