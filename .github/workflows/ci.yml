@@ -23,7 +23,7 @@ jobs:
     continue-on-error: ${{ endsWith(matrix.runner, '-arm') }}
     timeout-minutes: 90
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests mount file systems, create cgroups and network namespaces, and trace their servers.
       options: --init --privileged --cgroupns=host --volume /dev:/dev
     steps:

@@ -24,8 +24,8 @@ jobs:
       - id: list
         shell: bash
         run: |
-          rustup toolchain install 1.95.0 --profile minimal
-          cargo +1.95.0 xtask nightly --list | jq -nRr '"stages=\([inputs | split(" ")[0]] - ["dist", "kube"])"' >>"$GITHUB_OUTPUT"
+          rustup toolchain install 1.100.1 --profile minimal
+          cargo +1.100.1 xtask nightly --list | jq -nRr '"stages=\([inputs | split(" ")[0]] - ["dist", "kube"])"' >>"$GITHUB_OUTPUT"
 
   nightly:
     needs: [dist, list]
@@ -40,7 +40,7 @@ jobs:
     continue-on-error: ${{ endsWith(matrix.runner, '-arm') }}
     timeout-minutes: 350
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests mount file systems, create cgroups and network namespaces, and trace their servers.
       options: --init --privileged --cgroupns=host --volume /dev:/dev
     steps:
@@ -78,5 +78,5 @@ jobs:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@91bf2b620e09e18d6eb78b92e7861937469acedb # v2.0.17
         with:
-          rust-version: 1.95.0
+          rust-version: 1.100.1
           command: check advisories

@@ -115,7 +115,7 @@ pub fn open(word: &str, identity: &str) -> Result<Site, Failure> {
 /// As [`open`].
 pub fn open_within(word: &str, identity: &str, extent: Extent) -> Result<Site, Failure> {
     require_utf8(&[word, identity])?;
-    let identity = Some(Path::new(identity)).filter(|_| !identity.is_empty());
+    let identity = (!identity.is_empty()).then_some(Path::new(identity));
     Site::open_within(&absolute(word), identity, extent).map_err(|error| refused(&error))
 }
 

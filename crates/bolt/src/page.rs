@@ -140,7 +140,8 @@ impl Page {
         let table = table.get(HEADER_LEN..header.table_end()).ok_or(Fault::Count)?;
         let mut elements = Vec::with_capacity(usize::from(header.count));
         let mut end = header.table_end() as u64;
-        for (index, mut raw) in table.chunks_exact(ELEMENT_LEN).enumerate() {
+        for (index, element) in table.as_chunks::<ELEMENT_LEN>().0.iter().enumerate() {
+            let mut raw = element.as_slice();
             let at = (HEADER_LEN + index * ELEMENT_LEN) as u64;
             let (word, position, key_len, value_len) = match kind {
                 Kind::Branch => {

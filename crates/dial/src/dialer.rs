@@ -171,7 +171,7 @@ mod tests {
     /// The first byte of a connection to `target`.
     async fn first_byte(route: Route, response: &'static str, target: &str) -> Result<u8, Error> {
         let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nProxy-Authorization: Basic YTpi\r\n\r\n");
-        let matcher = Matcher::builder().all(format!("http://a:b@{}", serve(request, response).await)).build();
+        let matcher = Matcher::builder().all(format!("http://a:b@{}", serve(request, response).await)).build_lossy();
         let proxy = matcher.intercept(&http::Uri::from_static("http://member.test")).unwrap();
         let window = Duration::from_millis(if response == SILENT { 10 } else { 600_000 });
         let mut stream = Dialer { route, source: None, window }.either(&proxy, target, || {}).await?;

@@ -30,7 +30,7 @@ impl Proxies {
             if credentials.is_some_and(|(credentials, _)| credentials.contains(['@', '/', '?', '#'])) {
                 return Err(format!("invalid {name}: percent-encode @, /, ? and # in the user name and password"));
             }
-            let matcher = Matcher::builder().all(url).build();
+            let matcher = Matcher::builder().all(url).build_lossy();
             if url.is_empty() || matcher.intercept(&Uri::from_static("http://localhost")).is_some() {
                 return Ok(url);
             }
@@ -40,7 +40,7 @@ impl Proxies {
         let entry = |entry: &str| entry.trim().replace("*.", ".").to_ascii_lowercase();
         let exceptions: Vec<String> = variable("no_proxy").split(',').map(entry).collect();
         let matcher = Matcher::builder().http(proxy("http_proxy")?).https(proxy("https_proxy")?);
-        Ok(Self { matcher: matcher.no(exceptions.join(",")).build(), exceptions })
+        Ok(Self { matcher: matcher.no(exceptions.join(",")).build_lossy(), exceptions })
     }
 
     /// The proxy for a URL; `None` to connect directly.

@@ -112,7 +112,10 @@ impl KnownFiles {
             .collect();
         // Another thread may have changed the name meanwhile.
         let is_still_known = |path: &Path, id: FileId| self.0.lock().get(path).is_some_and(|known| known.id == id);
-        let check = |(path, id): &(PathBuf, FileId)| Some(id.check_at(path)).filter(|_| is_still_known(path, *id));
+        let check = |(path, id): &(PathBuf, FileId)| {
+            let placement = id.check_at(path);
+            is_still_known(path, *id).then_some(placement)
+        };
         selected.iter().filter_map(check).fold(Placement::InPlace, Placement::min)
     }
 }

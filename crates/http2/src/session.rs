@@ -535,7 +535,7 @@ unsafe extern "C" fn on_frame(
             if !too_large && let Err(reason) = validate::request(&head) {
                 return reset_malformed(session, state, id, reason);
             }
-            let head = Some(head).filter(|_| !too_large);
+            let head = (!too_large).then_some(head);
             state.streams.insert(id, Stream { head, ended: ends, ..Stream::default() });
             if too_large {
                 state.protocol_error.get_or_insert(ProtocolError::Stream("the headers are too large".into()));

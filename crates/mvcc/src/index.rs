@@ -244,8 +244,7 @@ impl Node {
             }
             Self::Inner(inner) => {
                 let Some((from, to)) = inner.span(low, high) else { return ControlFlow::Continue(()) };
-                for at in from..=to {
-                    let child = &inner.children[at];
+                for (at, child) in (from..).zip(&inner.children[from..=to]) {
                     if !skip(&child.totals) {
                         let (low, high) = (low.filter(|_| at == from), high.filter(|_| at == to));
                         child.node.visit(low, high, skip, visit)?;
@@ -342,8 +341,7 @@ impl Node {
             }
             Self::Inner(inner) => {
                 let Some((from, to)) = inner.span(low, high) else { return flow };
-                for at in from..=to {
-                    let child = &mut inner.children[at];
+                for (at, child) in (from..).zip(&mut inner.children[from..=to]) {
                     if child.totals.live > 0 {
                         let (low, high) = (low.filter(|_| at == from), high.filter(|_| at == to));
                         flow = child.node.tombstones(&mut child.totals, low, high, key, visit);

@@ -127,7 +127,7 @@ impl ServerTls {
                 why,
                 reason: Some(Reason::Certificate),
                 fault: Some(CertificateFault::Name),
-                certificate: Certificate::parse(&presented),
+                certificate: Certificate::parse(&presented).map(Box::new),
             })?;
         }
         Ok(stream)
@@ -184,7 +184,7 @@ struct Rejection {
     reason: Option<Reason>,
     fault: Option<CertificateFault>,
     /// Set if the certificate was valid, but may not be used from the client's address.
-    certificate: Option<Certificate>,
+    certificate: Option<Box<Certificate>>,
 }
 
 impl Rejection {

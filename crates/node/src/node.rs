@@ -585,7 +585,7 @@ impl Node {
         });
         // A leader sends these messages only to members of its cluster, whereas it sends responses to other nodes too.
         let leads = [MessageType::MsgApp, MessageType::MsgHeartbeat, MessageType::MsgSnap].map(|kind| kind as i32);
-        let from = Some(message.from).filter(|_| leads.contains(&message.r#type));
+        let from = leads.contains(&message.r#type).then_some(message.from);
         if let Err(error @ dolmen_raft::Error::CommitOutOfRange { .. }) = self.raft.step(message) {
             // The leader knows that this member held entries that it does not have: its log was lost or truncated.
             self.fatal(&error);

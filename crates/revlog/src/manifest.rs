@@ -158,7 +158,7 @@ impl Manifest {
             let records = if version == 1 { u64::MAX } else { get.u64()? };
             let words = get.u32()? as usize;
             let dead = get.bytes(words.checked_mul(8)?)?;
-            let dead = dead.chunks_exact(8).map(|word| u64::from_le_bytes(word.try_into().unwrap_or_default()));
+            let dead = dead.as_chunks().0.iter().copied().map(u64::from_le_bytes);
             out.segments.push(SegmentEntry { id, len, footer_crc, first, last, records, dead: dead.collect() });
         }
         (get.left() == 0).then_some(out)

@@ -75,8 +75,13 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: *ALGORITHMS,
         key_provider: &private_key::Keys,
-        ..rustls::crypto::ring::default_provider()
+        ..ring_provider()
     }
+}
+
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, as SECURITY.md says")]
+fn ring_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
@@ -84,7 +89,7 @@ type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 /// ring's algorithms, with ours added to each scheme. rustls requires static references, so they are created
 /// once and leaked.
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let ring = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let ring = ring_provider().signature_verification_algorithms;
     let mut mapping: Vec<(SignatureScheme, Algorithms)> = ring.mapping.to_vec();
     for (scheme, added) in ecdsa::SCHEMES {
         match mapping.iter_mut().find(|(known, _)| *known == scheme) {

@@ -244,7 +244,7 @@ fn common_name(subject: Value<'_>) -> Option<Option<String>> {
     }
     Some(last.map(|text| match text.tag {
         BMP_STRING => {
-            let units = text.content.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+            let units = text.content.as_chunks().0.iter().copied().map(u16::from_be_bytes);
             String::from_utf16_lossy(&units.collect::<Vec<_>>())
         }
         // Latin-1, unless it is valid UTF-8.

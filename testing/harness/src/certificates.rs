@@ -50,7 +50,11 @@ impl Authority {
     /// The TLS of a client with a new certificate.
     pub fn client(&self, protocol: &str, user: Option<&str>) -> Result<Arc<ClientConfig>> {
         let (certificate, key) = self.issue(user).map_err(failed)?;
-        let mut config = ClientConfig::builder()
+        #[expect(deprecated, reason = "the tests need no post-quantum key exchange")]
+        let provider = rustls::crypto::ring::default_provider();
+        let mut config = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()
+            .map_err(failed)?
             .with_root_certificates(self.roots.clone())
             .with_client_auth_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
             .map_err(failed)?;

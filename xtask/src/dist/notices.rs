@@ -161,7 +161,7 @@ fn c_libraries(crates: &[Crate]) -> Result<[[String; 4]; 4]> {
         let (_, suffix) = find(name)?.version.split_once('+').ok_or_else(|| format!("{name} names no version"))?;
         Ok::<_, String>(suffix.trim_start_matches(|c: char| !c.is_ascii_digit()).to_owned())
     };
-    let header = run::read(&find("libmimalloc-sys")?.folder.join("c_src/mimalloc/v3/include/mimalloc.h"))?;
+    let header = run::read(&find("libmimalloc-sys")?.folder.join("mimalloc/include/mimalloc.h"))?;
     let number = header.split_whitespace().skip_while(|word| *word != "MI_MALLOC_VERSION").nth(1);
     let number: u32 = number.and_then(|digits| digits.parse().ok()).ok_or("mimalloc.h names no version")?;
     let mimalloc = format!("{}.{}.{}", number / 10_000, number / 100 % 100, number % 100);

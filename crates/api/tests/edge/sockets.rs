@@ -23,7 +23,7 @@ fn tls() -> (ServerTls, impl Fn(&[&[u8]]) -> TlsConnector) {
     let made = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
     let certificate = made.cert.der().clone();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(dolmen_tls::provider());
     let mut server = rustls::ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -118,7 +118,7 @@ fn mutual_tls_without_a_name() -> (ServerTls, TlsConnector) {
     let key = PrivateKeyDer::try_from(pair.serialize_der()).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(dolmen_tls::provider());
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider.clone());
     let server = rustls::ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()

@@ -201,7 +201,7 @@ impl Repository {
             }
         }
         let (guard, early) = self.enter_to_prune(&first)?;
-        let plan = self.plan(scope, Some(&first.tally).filter(|_| early.segments == 0))?;
+        let plan = self.plan(scope, (early.segments == 0).then_some(&first.tally))?;
         if newest_of_each(&plan.pruning.kept) != newest_of_each(&first.pruning.kept) {
             let (by, until) = ("a backup that was just written", "the next pruning".into());
             return Err(Error::Busy { by, until });

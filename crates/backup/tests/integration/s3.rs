@@ -138,7 +138,7 @@ impl Line {
             let body = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>{text}</Code></Error>");
             Response::builder().status(status).header("ETag", "\"0\"").body(s3s::Body::from(body)).expect("plain")
         };
-        let broken = || s3s::HttpError::new(Box::new(std::io::Error::other("the line broke")));
+        let broken = || s3s::HttpError::from_std_error(Box::new(std::io::Error::other("the line broke")));
         let path = request.uri().path().trim_start_matches("/backups/").to_owned();
         if request.method() == Method::PUT && !is_signed(&request, "content-md5") {
             return Ok(answer(StatusCode::BAD_REQUEST, "InvalidRequest"));

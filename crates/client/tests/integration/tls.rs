@@ -62,7 +62,7 @@ impl Authority {
     /// `clients`: require a client certificate signed by this authority.
     fn server(&self, names: &[&str], clients: bool) -> Arc<rustls::ServerConfig> {
         let identity = self.sign(names);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(dolmen_tls::provider());
         let builder = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider));
         let builder = builder.with_safe_default_protocol_versions().unwrap();
         let builder = if clients {

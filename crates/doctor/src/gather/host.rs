@@ -108,7 +108,7 @@ async fn page(url: &str, tls: Option<&Tls>, path: &str, limit: Duration) -> Obse
 }
 
 async fn contact(url: String, tls: Tls, limit: Duration) -> Contact {
-    let (probe, cause) = probe_with_cause(&url, Some(&tls).filter(|_| !url.starts_with("http://")), limit).await;
+    let (probe, cause) = probe_with_cause(&url, (!url.starts_with("http://")).then_some(&tls), limit).await;
     Contact { url, probe, cause, closes_all: false, conditions: Err(Missing::Unsupported), identity: None }
 }
 

@@ -79,10 +79,7 @@ impl PeerAuth {
         timeout: Duration,
     ) -> Result<Option<Bytes>, RequestError> {
         let mut nonce = [0; 16];
-        rustls::crypto::ring::default_provider()
-            .secure_random
-            .fill(&mut nonce)
-            .expect("the kernel provides random bytes");
+        dolmen_tls::provider().secure_random.fill(&mut nonce).expect("the kernel provides random bytes");
         let proof = HeaderValue::from_str(&format!("{} {}", self.own, hex(&nonce))).expect("hexadecimal digits");
         self.open.lock().insert(proof.clone());
         let _open = OpenRequest(self, proof.clone());

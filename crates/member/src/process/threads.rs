@@ -42,7 +42,7 @@ pub fn exit_without_worker(report: fn(Failure) -> ExitCode) {
             Some(cause) => {
                 let failure = Failure::of_system(format!("cannot start a thread{cause}"));
                 let code = failure.code;
-                report(failure);
+                let _same_code = report(failure);
                 crate::logging::flush();
                 signal_hook::low_level::exit(code.into());
             }

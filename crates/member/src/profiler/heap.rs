@@ -157,14 +157,14 @@ impl Samples {
         counts.allocated += 1;
         counts.allocated_bytes += size as i64;
         if self.live.insert(address, (stack, size)).is_none() {
-            let _full = mark(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
+            let _full = mark(address).try_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
         }
     }
 
     fn remove(&mut self, address: usize) {
         let Some((stack, size)) = self.live.remove(&address) else { return };
         let one_less = |count: u8| (count < u8::MAX).then(|| count - 1);
-        let _full = mark(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
+        let _full = mark(address).try_update(Ordering::Relaxed, Ordering::Relaxed, one_less);
         let counts = self.stacks.entry(stack).or_default();
         counts.freed += 1;
         counts.freed_bytes += size as i64;

@@ -155,7 +155,7 @@ async fn run_worker(worker: Arc<RepositoryWorker>, rpo: Duration) {
     let is_folder = dolmen_backup::folder(worker.url()).is_some();
     // Whether only this member archives to the directory, as far as it knows, and the revision at the last check.
     let (mut own, mut seen, mut leads) = (false, None, false);
-    for turn in 0u64.. {
+    for turn in 0..=u64::MAX {
         // A new leader archives immediately, because the previous leader's last round may have been long ago.
         let has_failed = worker.archiving.report().is_some_and(|archive| !archive.error.is_empty());
         let until = Instant::now() + if has_failed { wait.min(RETRY_INTERVAL) } else { wait };

@@ -97,7 +97,7 @@ impl Api {
     /// # Errors
     /// The address or the CA of the API is missing or invalid.
     pub fn new(set: &StatefulSet) -> Result<Self, String> {
-        let account = Some(Path::new(SERVICE_ACCOUNT)).filter(|_| set.api_url.is_none());
+        let account = set.api_url.is_none().then_some(Path::new(SERVICE_ACCOUNT));
         let url = set.api_url.clone().or_else(url_in_cluster).ok_or(
             "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set: run in a pod, or give --statefulset-api-url",
         )?;

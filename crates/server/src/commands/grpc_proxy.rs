@@ -146,7 +146,7 @@ async fn run(call: &Call) -> Result<(), String> {
     let signal = proxy.serve(listeners, signals.next()).await;
     tracing::info!("stopped gRPC proxy");
     // `die_by` returns only if this is a container's init process (PID 1), which then exits with 0.
-    shutdown::die_by(signal);
+    let _success = shutdown::die_by(signal);
     Ok(())
 }
 

@@ -84,19 +84,19 @@ impl Page {
         let (root, _) = document.next_child()?.ok_or(Malformed)?;
         // Clones of S3 have various names for `ListBucketResult`.
         let name = root.local_name().into_inner();
-        if !name.starts_with(b"List") && name != b"EnumerationResults" {
+        if !name.starts_with("List") && name != "EnumerationResults" {
             return Err(Malformed);
         }
         let mut page = Self::default();
         while let Some((element, begin)) = document.next_child()? {
             match element.local_name().into_inner() {
-                b"IsTruncated" => {
+                "IsTruncated" => {
                     page.is_truncated = Some(matches!(&*document.value(&element)?.to_lowercase(), "true" | "1"));
                 }
-                b"NextContinuationToken" => page.next_continuation_token = Some(document.value(&element)?),
-                b"NextMarker" => page.next_marker = Some(document.value(&element)?),
-                b"MaxKeys" | b"MaxResults" => page.size = document.value(&element)?.parse().ok(),
-                b"Blobs" => {
+                "NextContinuationToken" => page.next_continuation_token = Some(document.value(&element)?),
+                "NextMarker" => page.next_marker = Some(document.value(&element)?),
+                "MaxKeys" | "MaxResults" => page.size = document.value(&element)?.parse().ok(),
+                "Blobs" => {
                     while let Some((element, begin)) = document.next_child()? {
                         page.read_entry(&mut document, &element, begin)?;
                     }
@@ -110,14 +110,14 @@ impl Page {
     /// Reads an element to its end, and counts it if it is an object or a folder.
     fn read_entry(&mut self, document: &mut Document, entry: &BytesStart, begin: usize) -> Result<(), Malformed> {
         let is_folder = match entry.local_name().into_inner() {
-            b"Contents" | b"Blob" => false,
-            b"CommonPrefixes" | b"BlobPrefix" => true,
+            "Contents" | "Blob" => false,
+            "CommonPrefixes" | "BlobPrefix" => true,
             _ => return document.content(entry).map(drop),
         };
         let mut is_foreign = false;
         while let Some((field, _)) = document.next_child()? {
             let content = document.content(&field)?;
-            if matches!(field.local_name().into_inner(), b"Key" | b"Name" | b"Prefix") {
+            if matches!(field.local_name().into_inner(), "Key" | "Name" | "Prefix") {
                 is_foreign |= !text(content).is_some_and(|name| is_valid(&name, is_folder));
             }
         }

@@ -89,7 +89,7 @@ impl Worker {
         }
         let before = known.of_generation(generation).newest().map(|before| before.time_ms);
         let as_of_ms = policy.retention_time(before, now_ms);
-        let proven = Some(base.id.as_str()).filter(|_| bug != Some(Bug::LossStopsAllPruning));
+        let proven = (bug != Some(Bug::LossStopsAllPruning)).then_some(base.id.as_str());
         match repository.prune_generation(generation, &policy.retention, as_of_ms, proven) {
             // A member reports this, and goes on. It has pruned the archive all the same.
             Err(error) if error.is_damage() => {}
