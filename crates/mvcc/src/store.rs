@@ -8,7 +8,7 @@ use dolmen_revlog::{
     Batch, KeyRecords, LastCompaction, Log, Metas, NewRecord, RecordMeta, Recovered, Scan, TableOp, Tables, Take, View,
 };
 use dolmen_types::{Index as RaftIndex, KeyRange, LeaseId, Revision, Term};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::hash::{Blocks, CompactionHash, HashKv};
 use crate::index::Index;
@@ -673,6 +673,7 @@ impl Store {
                 Some(next) => self.prune.pass = Some((at, next)),
                 None => self.prune.done = at,
             }
+            RwLockWriteGuard::unlock_fair(inner);
         }
         if !dead.is_empty() {
             // In revision order, neighbouring records are found in cache lines that were just read, and the older revisions

@@ -339,6 +339,8 @@ impl<'s> Txn<'s> {
         let records = self.writer.records.split_off(self.first_record);
         self.writer.open = Some(SuspendedTxn { main: self.main, subs: self.subs, records });
         self.hidden = true;
+        // A plain unlock is not fair: the request could resume, again and again, before a waiting reader wakes up.
+        RwLockWriteGuard::bump(&mut self.inner);
         std::mem::take(&mut self.changes)
     }
 

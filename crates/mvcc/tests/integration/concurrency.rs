@@ -2,8 +2,11 @@
 
 use crate::common;
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 use common::{open, run_jobs, small_options};
@@ -121,4 +124,31 @@ fn readers_see_whole_requests_at_one_revision() {
             assert!(reads > 0, "a reader that read nothing tests nothing");
         }
     });
+}
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "only /proc tells that another thread waits")]
+fn a_waiting_reader_runs_before_a_suspended_request_resumes() {
+    let disk = SimDisk::new(3);
+    let (mut store, _) = open(&disk, small_options());
+    for _ in 0..20 {
+        let reader = store.reader();
+        let (send_task, task) = mpsc::channel();
+        let (send_revision, revision) = mpsc::channel();
+        let txn = store.begin();
+        thread::spawn(move || {
+            send_task.send(std::fs::read_link("/proc/thread-self").unwrap()).unwrap();
+            send_revision.send(reader.revision()).unwrap();
+        });
+        let stat = Path::new("/proc").join(task.recv().unwrap()).join("stat");
+        let is_asleep = || std::fs::read_to_string(&stat).unwrap().contains(") S ");
+        // Not just for a moment, as in the allocator.
+        while !(0..50).all(|_| {
+            thread::sleep(Duration::from_micros(100));
+            is_asleep()
+        }) {}
+        txn.suspend();
+        let _resumed = store.resume();
+        revision.recv_timeout(Duration::from_secs(30)).expect("the reader has had its turn");
+    }
 }
