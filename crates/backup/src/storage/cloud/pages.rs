@@ -37,7 +37,8 @@ impl PageRequest {
     /// # Errors
     /// Why the listing may be incomplete.
     pub(super) fn check(&self, body: Bytes) -> Result<Bytes, &'static str> {
-        let page = Page::parse(&body).map_err(|Malformed| "the object store's response is not a whole listing")?;
+        let page =
+            Page::parse(&as_utf8(&body)).map_err(|Malformed| "the object store's response is not a whole listing")?;
         let (token, size) = if self.is_azure {
             (&page.next_marker, page.size.or(Some(AZURE_PAGE)))
         } else {
@@ -56,6 +57,17 @@ impl PageRequest {
             _ => Ok(without(body, &page.foreign)),
         }
     }
+}
+
+/// Replaces each byte that is not UTF-8 with a control character, which no valid name has. The XML reader would reject the
+/// whole document for such a byte. All positions stay the same.
+fn as_utf8(xml: &[u8]) -> Vec<u8> {
+    let mut replaced = Vec::with_capacity(xml.len());
+    for chunk in xml.utf8_chunks() {
+        replaced.extend_from_slice(chunk.valid().as_bytes());
+        replaced.extend(chunk.invalid().iter().map(|_| 0x01));
+    }
+    replaced
 }
 
 struct Malformed;
