@@ -107,7 +107,11 @@ pub const MEMORY: Memory = Memory::new(collect);
 ///
 /// Connection buffers, responses waiting for their readers and partly received messages are all small parts of large
 /// reservations, and a huge page makes the whole reservation resident (measured: a hundred times as much).
+#[allow(unsafe_code)]
 pub fn refuse_huge_pages() {
+    // Otherwise mimalloc returns only aligned ranges of 2 MiB to the system, so as not to split a huge page.
+    // SAFETY: it takes no pointer, and sets a number that the allocator accepts at any time.
+    unsafe { mi::mi_option_set(mi::mi_option_allow_thp, 0) };
     // A kernel without this setting has no huge pages.
     let _unknown = rustix::thread::disable_transparent_huge_pages(true);
 }
