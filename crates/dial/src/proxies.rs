@@ -12,7 +12,7 @@ const METADATA_V6: [&str; 2] = ["[fd00:ec2::254]", "[fd00:ec2::23]"];
 #[derive(Debug)]
 pub struct Proxies {
     matcher: Matcher,
-    /// The entries of `no_proxy`. The matcher ignores those with a port, and applies `*` to names only.
+    /// The entries of `no_proxy`. The matcher ignores those with a port.
     exceptions: Vec<String>,
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn parse_id(text: &str) -> Option<u64> {
 
 /// A header value from text that is known to be printable.
 pub(crate) fn value(text: &str) -> HeaderValue {
-    HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
+    HeaderValue::from_bytes(text.as_bytes()).unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
 /// Checks a request from another member: first the versions, then the cluster id.

@@ -239,7 +239,7 @@ fn refusal(status: &Status) -> Response<Body> {
     let mut response = page(JSON, unary_error(status));
     *response.status_mut() = http_status(status.code);
     if status.code == Code::Unauthenticated
-        && let Ok(message) = HeaderValue::from_str(&status.message)
+        && let Ok(message) = HeaderValue::from_bytes(status.message.as_bytes())
     {
         response.headers_mut().insert(WWW_AUTHENTICATE, message);
     }

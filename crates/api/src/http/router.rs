@@ -156,7 +156,7 @@ fn clean_path(head: &mut Parts) -> Option<Response<Body>> {
         response = page(HeaderValue::from_static("text/html; charset=utf-8"), text);
     }
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    response.headers_mut().insert(LOCATION, HeaderValue::from_str(&location).ok()?);
+    response.headers_mut().insert(LOCATION, HeaderValue::from_bytes(location.as_bytes()).ok()?);
     Some(response)
 }
 
