@@ -72,6 +72,8 @@ fn store_and_endpoint(
     };
     let builder = GoogleCloudStorageBuilder::new().with_bucket_name(bucket).with_base_url(&endpoint);
     let builder = builder.with_retry(super::retries()).with_http_connector(clients.clone());
+    // Batches belong to the JSON API, which an endpoint of the XML API need not have.
+    let builder = builder.with_disable_bulk_delete(true);
     // Every arm sets credentials. Otherwise the library would look for some by rules of its own.
     let builder = match file.map(|file| file.credentials) {
         Some(Credentials::ServiceAccount(key)) => {
