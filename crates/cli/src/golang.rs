@@ -3,6 +3,9 @@
 use std::fmt::Write;
 use std::io;
 
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
+
 use crate::words;
 
 /// Why a text does not parse. The messages are Go's.
@@ -86,15 +89,10 @@ fn push_escaped(out: &mut String, c: char, quote: char) {
 
 /// `strconv.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
 pub fn printable(c: char) -> bool {
-    if c.is_ascii() {
-        return (' '..='~').contains(&c);
-    }
-    // The standard library escapes the same classes in a `str`, except that it also escapes a combining mark at the
-    // start; hence the preceding letter.
-    let mut space = [0; 8];
-    space[0] = b'a';
-    let length = 1 + c.encode_utf8(&mut space[1..]).len();
-    std::str::from_utf8(&space[..length]).is_ok_and(|text| text.escape_debug().count() == 2)
+    use GeneralCategoryGroup as Group;
+    let category = CodePointMapData::<GeneralCategory>::new().get(c);
+    let groups = [Group::Letter, Group::Mark, Group::Number, Group::Punctuation, Group::Symbol];
+    c == ' ' || groups.iter().any(|group| group.contains(category))
 }
 
 /// `strconv.CanBackquote`: whether the text can be written in backquotes unchanged.
