@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::go::{self, GoBinary};
-use crate::options;
 use crate::run::{self, Result, Scratch};
+use crate::{builds, options};
 
 pub fn run(server: &Path) -> Result {
     go::build(&[GoBinary::Rolling])?;
@@ -40,9 +40,8 @@ pub fn earlier_server(commit: &str) -> Result<PathBuf> {
         git(&["worktree", "remove", "--force", &place])?;
     }
     git(&["worktree", "add", "--detach", &place, &commit])?;
-    let built = run::run(
-        run::cargo(["build", "-q", "-p", "dolmen", "--target-dir"]).arg(previous.join("build")).current_dir(&sources),
-    );
+    let mut cargo = builds::cargo_of_earlier(&sources, &["build", "-q", "--locked", "-p", "dolmen", "--target-dir"]);
+    let built = run::run(cargo.arg(previous.join("build")));
     git(&["worktree", "remove", "--force", &place])?;
     built?;
     run::place(&previous.join("build/debug/dolmen"), &binary)?;

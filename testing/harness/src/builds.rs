@@ -34,19 +34,26 @@ pub fn select<'c>(cargo: &'c mut Command, packages: &[&str]) -> &'c mut Command 
 /// # Errors
 /// A file cannot be copied.
 pub fn copy_dependencies(artifacts: &Path) -> Result {
-    for (folder, prefix) in [("deps", "lib"), ("build", ""), (".fingerprint", "")] {
-        let is_wanted = |name: &str| name.starts_with(prefix) && !name.contains("dolmen");
-        let entries = path(folder).read_dir().into_iter().flatten().flatten();
-        let entries = entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()));
-        let wanted: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-        let copy = artifacts.join(folder);
-        run::make_dir(&copy)?;
-        // A command line has a limited length.
-        for paths in wanted.chunks(500) {
-            run::run(Command::new("cp").arg("-a").args(paths).arg(&copy))?;
-        }
-    }
-    Ok(())
+    // Cargo has a folder for each package there.
+    let packages = path("build").read_dir().into_iter().flatten().flatten();
+    let third_party = packages.filter(|package| !package.file_name().to_string_lossy().contains("dolmen"));
+    let wanted: Vec<PathBuf> = third_party.map(|package| package.path()).collect();
+    let copy = artifacts.join("build");
+    run::make_dir(&copy)?;
+    // A command line has a limited length.
+    wanted.chunks(500).try_for_each(|paths| run::run(Command::new("cp").arg("-a").args(paths).arg(&copy)))
+}
+
+/// A call of Cargo in the sources of an earlier commit. The compiler may have lints that this commit does not pass.
+pub fn cargo_of_earlier(sources: &Path, arguments: &[&str]) -> Command {
+    let mut cargo = run::cargo(arguments);
+    cargo.current_dir(sources).env("RUSTFLAGS", "--cap-lints=allow");
+    cargo
+}
+
+/// What Cargo prints with `--message-format=json`.
+pub fn cargo_messages(output: &[u8]) -> impl Iterator<Item = serde_json::Value> {
+    output.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
 }
 
 /// Builds programs of the workspace, and [`BOLT`]; [`path`] finds them.

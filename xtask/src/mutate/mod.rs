@@ -283,8 +283,3 @@ fn report(entries: &[Entry], sample: &[Mutant], equivalent: &BTreeSet<String>, v
     }
     Err(format!("give each survivor a test, delete its code, or enter its key in {}", equivalent::FILE))
 }
-
-/// What Cargo prints with `--message-format=json`.
-fn cargo_messages(output: &[u8]) -> impl Iterator<Item = serde_json::Value> {
-    output.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
-}

@@ -39,7 +39,7 @@ pub fn build(tree: &Tree, package: &str, into: &Path) -> Result<Vec<Program>> {
     let folder = tree.root().join(package.replace("dolmen-", parent));
     let mut cargo = tree.cargo("test", &[package]);
     let output = run::output(cargo.args(["--no-run", "--lib"]).args(runner::programs_of(&folder)))?;
-    let messages: Vec<Value> = super::cargo_messages(&output.stdout).collect();
+    let messages: Vec<Value> = crate::builds::cargo_messages(&output.stdout).collect();
     if !output.status.success() {
         let errors = messages.iter().map(|message| &message["message"]).filter(|message| message["level"] == "error");
         let errors: String = errors.filter_map(|error| error["rendered"].as_str()).collect();

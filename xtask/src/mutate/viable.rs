@@ -42,7 +42,7 @@ fn check(tree: &Tree, packages: &[&str]) -> Result<Vec<Value>> {
     let mut cargo = tree.cargo("check", packages);
     cargo.args(["--keep-going", "--lib", "--package=dolmen-bolt", "--example", builds::BOLT]);
     let output = run::output(&mut cargo)?;
-    let messages = super::cargo_messages(&output.stdout).map(|mut message| message["message"].take());
+    let messages = crate::builds::cargo_messages(&output.stdout).map(|mut message| message["message"].take());
     let errors: Vec<Value> = messages.filter(|message| message["level"] == "error").collect();
     if errors.is_empty() && !output.status.success() {
         return Err(format!("`cargo check` failed: {}", String::from_utf8_lossy(&output.stderr)));

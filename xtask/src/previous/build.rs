@@ -25,7 +25,6 @@ impl Release {
         if !release.program(RUST_TESTS).exists() {
             run::stage(&format!("build the tests of {commit}"), || {
                 release.unpack(commit)?;
-                builds::copy_dependencies(&release.artifacts())?;
                 release.compile()
             })?;
         }
@@ -69,22 +68,18 @@ impl Release {
     }
 
     fn compile(&self) -> Result {
-        let mut cargo = run::cargo(["build", "--locked", "--workspace"]);
+        let arguments = ["build", "-q", "--locked", "--workspace", "--message-format=json-render-diagnostics"];
+        let mut cargo = builds::cargo_of_earlier(&self.root, &arguments);
         cargo.args(["--bin", E2E, "--bin", LOAD, "--test", RUST_TESTS]).env("CARGO_INCREMENTAL", "0");
-        run::run(cargo.arg("--target-dir").arg(self.root.join("target")).current_dir(&self.root))?;
-        let deps = self.artifacts().join("deps");
-        let found = entries(&deps, |name| name.starts_with(RUST_TESTS) && !name.contains('.'));
+        let output = run::text(cargo.arg("--target-dir").arg(self.root.join("target")))?;
+        let built = builds::cargo_messages(output.as_bytes()).filter(|built| built["target"]["name"] == RUST_TESTS);
+        let found: Vec<PathBuf> = built.filter_map(|built| built["executable"].as_str().map(PathBuf::from)).collect();
         let [tests] = &found[..] else {
-            return Err(format!("expected one program {RUST_TESTS}: delete {} and try again", self.root.display()));
+            return Err(format!("expected one program {RUST_TESTS}, but Cargo has built {found:?}"));
         };
         run::place(tests, &self.program(RUST_TESTS))?;
         // Gigabytes that no later run needs.
-        let folders = entries(&self.artifacts(), |_| true).into_iter();
+        let folders = self.artifacts().read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
         folders.filter(|path| path.is_dir()).try_for_each(|folder| run::remove(&folder))
     }
-}
-
-fn entries(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-    let entries = folder.read_dir().into_iter().flatten().flatten();
-    entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect()
 }
