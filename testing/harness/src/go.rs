@@ -165,6 +165,10 @@ impl GoBinary {
             return Ok(path);
         }
         let mut go = command(&run::root().join("testing/interop").join(folder));
+        if folder.starts_with("etcd") {
+            // etcd's releases have the JSON library of Go 1.26 or earlier, whose error messages the gateway returns.
+            go.env("GOEXPERIMENT", "nojsonv2");
+        }
         go.args(arguments).arg("-o").arg(&path).arg(package);
         run::run(&mut go)?;
         run::write(&stamp, &this_run.unwrap_or_default())?;
