@@ -62,6 +62,7 @@ pub fn outdate(record: &Path) -> Result {
 }
 
 fn append(record: &Path, text: &str) -> Result {
+    record.parent().map_or(Ok(()), run::make_dir)?;
     let file = File::options().create(true).append(true).open(record);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| format!("cannot write {}: {error}", record.display()))
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn an_attempt_that_is_cut_short_stays_in_the_record() -> Result {
         let scratch = run::Scratch::new("attempts")?;
-        let record = scratch.dir.join("stage");
+        let record = scratch.dir.join("a-new-folder/stage");
         begin(&record, "old")?;
         append(&record, "end 5 1 0 0")?;
         begin(&record, "new")?;
