@@ -326,8 +326,10 @@ impl World {
 /// Whether a damaged log opens without an error but contains less than before.
 fn forgets(layout: &Layout, before: &SimDisk, after: &SimDisk) -> bool {
     let read = |disk: &SimDisk| {
-        let from = Wal::snapshots(disk, layout.log()).ok()?.first().map(walpb::Snapshot::position).unwrap_or_default();
-        let log = Wal::read(disk, layout.log(), from).ok()?;
+        let marks = Wal::snapshots(disk, layout.log()).ok()?;
+        // The entries that follow the oldest mark may be in a segment that has been released.
+        let mut starts = marks.iter().map(walpb::Snapshot::position).chain(marks.is_empty().then(Default::default));
+        let log = starts.find_map(|from| Wal::read(disk, layout.log(), from).ok())?;
         Some((log.entries, log.hard_state, log.snapshots))
     };
     match (read(before), read(after)) {

@@ -154,3 +154,11 @@ fn seeds_that_found_rare_faults_pass() {
         assert!(report.failure.is_none(), "{}", report.text(&options));
     }
 }
+
+/// In this seed, damage is drawn for the last record of a log whose oldest mark has lost the entries that follow it.
+#[test]
+fn damage_that_looks_like_a_torn_tail_is_recognized_after_a_release_of_segments() {
+    let options = Options::default();
+    let report = run(4_065_295_278, &options);
+    assert!(report.failure.is_none(), "{}", report.text(&options));
+}
