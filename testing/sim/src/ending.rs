@@ -162,7 +162,7 @@ impl World {
         }
         self.behind().or_else(|| {
             let unfinished =
-                |node| self.lacks_history(node).or_else(|| self.find_purged(node, &self.applied_purges(node)));
+                |node| self.lacks_history(node).or_else(|| self.find_purged(node, &self.applied_purges(node), &[]));
             (0..self.plan.nodes).find_map(unfinished)
         })
     }

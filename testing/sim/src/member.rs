@@ -50,6 +50,8 @@ pub(crate) struct Running {
     committed: Index,
     /// The index of the last installed snapshot, which reaches the store before the log.
     pub installed: Index,
+    /// The files of snapshots that arrived after the member had applied their index. It discards them.
+    pub stale_snapshot_files: Vec<PathBuf>,
     /// The index up to which applied entries were compared with the model.
     pub seen: Index,
     /// The newest proposal that it forwarded to a leader, for [`Mutant::ProposeTooSoon`].
@@ -344,6 +346,7 @@ impl Member {
             ahead: VecDeque::new(),
             committed: seen,
             installed: seen,
+            stale_snapshot_files: Vec::new(),
             seen,
             passed_on: None,
             leaving: None,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::path::PathBuf;
 
 use dolmen_env::Disk as _;
 use dolmen_proto::mvccpb::KeyValue;
@@ -22,11 +23,22 @@ impl World {
         let Some(own) = self.witness(node) else { return Ok(()) };
         let done: Vec<Purged> = own.purges().list().iter().filter(|purge| purge.done).map(Purged::of).collect();
         self.stats.searched_stores += u64::from(!done.is_empty());
-        self.find_purged(node, &done).map_or(Ok(()), |found| Err(format!("{found}, although the purge is done")))
+        let stale = self.members[node].running.as_ref().map_or(&[][..], |running| &running.stale_snapshot_files);
+        let found = self.find_purged(node, &done, stale);
+        found.map_or(Ok(()), |found| Err(format!("{found}, although the purge is done")))
     }
 
-    /// Says where a member's store still has a value of these purges.
-    pub(crate) fn find_purged(&self, node: usize, purges: &[Purged]) -> Option<String> {
+    /// Remembers the new files of a snapshot at `index`, if the member has applied that. Such a snapshot can be older than
+    /// a purge, and arrive at any time after it. Only the end of the run demands that its files are gone.
+    pub(crate) fn note_stale_snapshot(&mut self, node: usize, index: u64, files_before: &[PathBuf]) {
+        let files = self.members[node].files();
+        if let Some(running) = self.members[node].running.as_mut().filter(|running| index <= running.seen.get()) {
+            running.stale_snapshot_files.extend(files.into_iter().filter(|file| !files_before.contains(file)));
+        }
+    }
+
+    /// Says where a member's store still has a value of these purges, apart from the files `ignored`.
+    pub(crate) fn find_purged(&self, node: usize, purges: &[Purged], ignored: &[PathBuf]) -> Option<String> {
         let (own, member) = (self.witness(node)?, &self.members[node]);
         let last = purges.iter().map(|purge| purge.revision).max()?;
         let found = |place: &str, kv: &KeyValue| {
@@ -47,7 +59,8 @@ impl World {
             }
         }
         let store = member.layout.store();
-        let mut files = member.files().into_iter().filter(|file| !wanted.is_empty() && file.starts_with(&store));
+        let is_searched = |file: &PathBuf| !wanted.is_empty() && file.starts_with(&store) && !ignored.contains(file);
+        let mut files = member.files().into_iter().filter(is_searched);
         files.find_map(|file| Some(found(&file.to_string_lossy(), search(&member.disk.read(&file).ok()?, &wanted)?)))
     }
 }

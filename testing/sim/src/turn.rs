@@ -291,7 +291,7 @@ impl World {
             self.net.is_cut(from, to) || self.members[to].room() == DiskSpace::Out || self.rng.chance(self.plan.loss);
         let mut arrived = false;
         if let Some(receiver) = self.members[to].running.as_ref().filter(|_| !lost) {
-            let dir = self.plan.layout().snap();
+            let (dir, files_before) = (self.plan.layout().snap(), self.members[to].files());
             // Between Dolmen and etcd, it is a file.
             let builder = receiver.node.machine().store().log_ref().builder_factory().create();
             let builder = builder.expect("the store is open");
@@ -311,6 +311,7 @@ impl World {
                     Ok(db) => {
                         arrived = true;
                         self.stats.snapshots += 1;
+                        self.note_stale_snapshot(to, index, &files_before);
                         self.trace.note(now, to as u8, "snapshot", from as u64, index);
                         self.input(to, Input::PeerSnapshot(message, db));
                     }
