@@ -81,8 +81,8 @@ fn on_azurite(server: &Path) -> Result {
     let scratch = Scratch::new("azurite")?;
     let azurite = Azurite::start(&scratch.dir.join("azurite"))?;
     let tools = Tools::install(server, &scratch.dir.join("bin"), &azurite.url)?;
-    // Unlike Azure, the emulator has no versions, and ignores `startFrom`.
-    let lacking = vec!["list after a name".into(), "keep versions".into()];
+    // Unlike Azure, the emulator has no versions.
+    let lacking = vec!["keep versions".into()];
     expect("what the emulator lacks", check_repo(&tools)?.lacking, lacking)?;
     full_cycle(&tools, &scratch.dir)
 }
