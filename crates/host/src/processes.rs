@@ -181,6 +181,7 @@ pub fn member_arguments(words: &[String]) -> Option<&[String]> {
     let program = program.rsplit('/').next()?;
     match arguments.first().map(String::as_str) {
         Some("gateway" | "grpc-proxy") => None,
+        Some("--version" | "-version" | "--help" | "-help" | "-h") if arguments.len() == 1 => None,
         _ if is_named(program, "etcd") => Some(arguments),
         _ if !is_named(program, "dolmen") => None,
         Some("serve") => Some(&arguments[1..]),
@@ -244,6 +245,8 @@ mod tests {
         for line in [
             "etcdctl get a",
             "etcd grpc-proxy start",
+            "etcd --version",
+            "etcd -h",
             "dolmen shadow",
             "dolmen --user a doctor",
             "dolmen",

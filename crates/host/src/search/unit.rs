@@ -8,7 +8,7 @@ use dolmen_flags::{FlagKind, file};
 
 use super::environment::EnvironmentFile;
 use super::settings::{Start, Variable};
-use super::wrapper::Wrapper;
+use super::wrapper::{Wrapper, is_setting};
 use super::{Host, is_trusted};
 use crate::processes::member_arguments;
 use crate::setup::CREDENTIALS;
@@ -26,7 +26,7 @@ const UNIT_DIRS: [&str; 6] = [
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
 /// The commands of a shell that change the variables or the working directory of the programs that it starts.
-const SHELL_SETUP: [&str; 4] = [".", "source", "export", "cd"];
+const SHELL_SETUP: [&str; 5] = [".", "source", "export", "unset", "cd"];
 
 #[derive(Default)]
 pub struct Service {
@@ -313,7 +313,11 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
 
 fn has_shell_setup(script: &str) -> bool {
     let code = script.lines().filter(|line| !line.trim_start().starts_with('#'));
-    code.flat_map(|line| line.split([' ', '\t', ';'])).any(|word| SHELL_SETUP.contains(&word))
+    code.flat_map(|line| line.split([';', '&', '|'])).any(|command| {
+        // An assignment reaches the member without `export` if the unit has set that variable.
+        let assigns = matches!(words(command).last(), Some(word) if is_setting(word) && word.contains('='));
+        assigns || command.split_whitespace().any(|word| SHELL_SETUP.contains(&word))
+    })
 }
 
 /// The lines of a script that start a member, except those that depend on the script's own arguments or variables.

@@ -3,6 +3,7 @@
 //! A script is not understood if the member's settings depend on a condition, on another file, or on a computed value.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 
 use super::settings::Start;
 use super::unit::{file_name, words};
@@ -13,6 +14,8 @@ const NOT_UNDERSTOOD: [&str; 20] = [
     ".", "alias", "builtin", "case", "command", "declare", "eval", "exec", "for", "function", "getopts", "local",
     "popd", "pushd", "read", "readonly", "shift", "source", "typeset", "unset",
 ];
+/// The shell's own commands whose effect on the member is followed here.
+const CHANGE_THE_SHELL: [&str; 2] = ["cd", "export"];
 /// Programs that run their last arguments, with the same variables and files.
 const LAUNCHERS: [&str; 5] = ["chrt", "ionice", "nice", "numactl", "taskset"];
 /// The words that stand for all of a script's arguments, without their quotes.
@@ -131,7 +134,7 @@ fn is_name_letter(letter: char) -> bool {
 }
 
 /// Whether a word begins with the name of a variable that a member reads.
-fn is_setting(word: &str) -> bool {
+pub fn is_setting(word: &str) -> bool {
     word.starts_with("ETCD_") || word.starts_with("DOLMEN_")
 }
 
@@ -161,10 +164,11 @@ fn commands(script: &str) -> Option<Vec<Command>> {
     Some(commands)
 }
 
-/// The text of each command, and whether it depends on the result of the previous one. `None` if there is a pipe, a
-/// here-document or a command in the background.
+/// The text of each command, and whether it depends on the result of the previous one. Of a pipeline, only the first
+/// command counts. `None` if there is a here-document or a command in the background.
 fn split(script: &str) -> Option<Vec<(String, bool)>> {
     let (mut commands, mut text, mut quote, mut is_conditional) = (Vec::new(), String::new(), None, false);
+    let mut pipe_at: Option<usize> = None;
     let mut letters = script.chars().peekable();
     while let Some(letter) = letters.next() {
         match (letter, quote) {
@@ -175,14 +179,17 @@ fn split(script: &str) -> Option<Vec<(String, bool)>> {
             }
             // A line may end with `&&` or `||`.
             ('\n', None) if text.trim().is_empty() => {}
-            ('\n' | ';', None) => commands.push((std::mem::take(&mut text), std::mem::take(&mut is_conditional))),
+            ('\n' | ';', None) => commands.push((take_command(&mut text, &mut pipe_at)?, take(&mut is_conditional))),
             ('&' | '|', None) if letters.next_if_eq(&letter).is_some() => {
                 // These commands are not meant to fail.
-                let is_sequence = letter == '&' && ["cd", "export"].contains(&text.split_whitespace().next()?);
-                commands.push((std::mem::take(&mut text), is_conditional));
+                let is_sequence = letter == '&' && CHANGE_THE_SHELL.contains(&text.split_whitespace().next()?);
+                commands.push((take_command(&mut text, &mut pipe_at)?, is_conditional));
                 is_conditional |= !is_sequence;
             }
-            ('|', None) => return None,
+            ('|', None) => {
+                pipe_at.get_or_insert(text.len());
+                text.push(' ');
+            }
             ('&', None) if !text.ends_with('>') => return None,
             ('<', None) if letters.peek() == Some(&'<') => return None,
             _ => {
@@ -195,6 +202,18 @@ fn split(script: &str) -> Option<Vec<(String, bool)>> {
             }
         }
     }
-    commands.push((text, is_conditional));
+    commands.push((take_command(&mut text, &mut pipe_at)?, is_conditional));
     quote.is_none().then_some(commands)
+}
+
+/// Empties `text`, and returns what it had before its first pipe. `None` for a pipeline with more than plain programs,
+/// because it depends on the shell which of its parts run in a subshell.
+fn take_command(text: &mut String, pipe_at: &mut Option<usize>) -> Option<String> {
+    let command = take(text);
+    let Some(at) = pipe_at.take() else { return Some(command) };
+    let (first, readers) = command.split_at(at);
+    let has_any = |text: &str, names: &[&str]| text.split_whitespace().any(|word| names.contains(&word));
+    let is_plain =
+        !command.contains(['(', '`']) && !has_any(&command, &CHANGE_THE_SHELL) && !has_any(readers, &NOT_UNDERSTOOD);
+    is_plain.then(|| first.to_owned())
 }
