@@ -10,7 +10,7 @@ use dolmen_member::config::tls_versions;
 use dolmen_member::logging::{self, LogConfig};
 use dolmen_member::ports::bind;
 use dolmen_member::process::shutdown::{self, Signals};
-use dolmen_member::process::systemd;
+use dolmen_member::process::{memory, systemd};
 use dolmen_net::{ConnectionLimit, Port, ServerTls, Shares, TlsInfo, raise_descriptors};
 use dolmen_proxy::{Config, Listener, Mode, Proxy, Registration};
 use dolmen_types::error_chain;
@@ -94,6 +94,7 @@ static START: Command = Command {
 };
 
 fn start(call: &Call) -> Result<(), Failure> {
+    memory::refuse_huge_pages();
     let level = if call.boolean("debug") { Level::DEBUG } else { Level::INFO };
     let _first = logging::init(&LogConfig { level, ..LogConfig::default() });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

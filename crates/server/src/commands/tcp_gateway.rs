@@ -13,7 +13,7 @@ use dolmen_client::discovery::{self, Record};
 use dolmen_dial::{Dialer, Route};
 use dolmen_env::{RealClock, Rng};
 use dolmen_member::logging::{self, LogConfig};
-use dolmen_member::process::systemd;
+use dolmen_member::process::{memory, systemd};
 use dolmen_net::{
     ConnectionLimit, HANDSHAKE_TIMEOUT, Listener, Shares, TlsInfo, bind_tcp, keep_alive, raise_descriptors,
 };
@@ -109,6 +109,7 @@ impl Remotes {
 }
 
 fn start(call: &Call) -> Result<(), Failure> {
+    memory::refuse_huge_pages();
     let _first = logging::init(&LogConfig::default());
     tracing::info!(args = ?dolmen_cli::redact::own_command_line(), "Running: ");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -1,4 +1,4 @@
-//! The memory for responses, in front of an endpoint that announces a message beyond any budget and never sends it.
+//! The proxy's memory, also in front of an endpoint that announces a message beyond any budget and never sends it.
 
 use bytes::Bytes;
 use dolmen_client::Code;
@@ -46,4 +46,13 @@ async fn a_response_is_counted_before_it_is_received() {
         response = stream.next() => panic!("{response:?}"),
         paths = async { [next_canceled().await, next_canceled().await] } => assert_eq!(paths, ["/etcdserverpb.Watch/Watch"; 2]),
     }
+}
+
+/// With them, the small buffer of an idle connection can make 2 MiB resident.
+#[tokio::test]
+async fn the_proxy_uses_no_huge_pages() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = Proxy::start(&listener.local_addr().unwrap().to_string(), &[]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.process.id())).unwrap();
+    assert!(status.contains("THP_enabled:\t0"), "{status}");
 }
