@@ -57,6 +57,11 @@ const RENDERINGS: &[(&str, &[&str])] = &[
         r#"--set backup.claimName=c --set-json backup.schedule="CRON_TZ=UTC\u0020*/90\u002023\u0020L\u0020*\u0020MON-FRI""#,
         &["-schedule=CRON_TZ=UTC */90 23 L * MON-FRI"],
     ),
+    (
+        "--set backup.claimName=c,backup.interval=$(I),backup.rpo=$(R),backup.keep=$(K),backup.drillSchedule=$(D)",
+        &["-interval=$(I)", "-rpo=$(R)", "-keep=$(K)", "-drill-schedule=$(D)"],
+    ),
+    ("--set backup.claimName=c,backup.schedule=$(S),restore.enabled=true,restore.to=$(T)", &["=$(S)", "?to=$(T)"]),
     ("--set backup.claimName=c,backup.keep=within=2d\\,max-bytes=200GiB", &["-keep=within=2d,max-bytes=200GiB"]),
     ("--set extraEnv[0].name=ETCD_LOG_LEVEL,extraEnv[0].value=debug", &["value: debug"]),
     (

@@ -1,11 +1,16 @@
 {{/*
 Refuses values with which a member would not start. These checks know only the form of a value, and accept all that the member
-does. The names of flags and of a URL's options depend on the image, so only the member checks those.
+does. The names of flags and of a URL's options depend on the image, so only the member checks those. The same holds
+for a value with $(VARIABLE), which Kubernetes replaces when the pod starts.
 */}}
 {{- define "dolmen.checkFlags" -}}
 {{- $units := "m|(?i:[nuµm]?s|((nano|micro|milli)?second|sec|min|minute|hr|hour|day|week)s?|[hdw])" -}}
 {{- $duration := printf `\s*\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)\s*(%s)\s*)+)\s*` $units -}}
-{{- with .Values.backup -}}
+{{- $literals := dict -}}
+{{- range $name, $value := merge (pick .Values.backup "interval" "rpo" "keep" "schedule" "drillSchedule") (pick .Values.restore "to") -}}
+{{- if not (contains "$(" (toString $value)) }}{{ $_ := set $literals $name $value }}{{ end -}}
+{{- end -}}
+{{- with $literals -}}
 {{- if and .interval (not (and (regexMatch (printf "^%s$" $duration) .interval) (regexMatch "[1-9]" .interval))) -}}
 {{- fail (printf "backup.interval is %q: give a duration above zero, such as 6h or 1d" .interval) -}}
 {{- end -}}
@@ -23,7 +28,7 @@ does. The names of flags and of a URL's options depend on the image, so only the
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{- with .Values.restore.to -}}
+{{- with $literals.to -}}
 {{- $isState := ternary (regexMatch `^rev:\+?0*[1-9][0-9]*\s*$` .) (regexMatch `[0-9]|^latest$|^base:|^(?i:now)$` .) (hasPrefix "rev:" .) -}}
 {{- if not $isState }}{{ fail (printf "restore.to is %q: give rev:42, base:ID, or a time such as 2026-12-25T14:03:00Z" .) }}{{ end -}}
 {{- end -}}
