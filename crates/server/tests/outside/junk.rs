@@ -129,3 +129,15 @@ fn a_client_that_vanishes_in_the_middle_is_forgotten() {
     }
     server.is_well();
 }
+
+#[test]
+fn a_redirect_keeps_a_query_that_is_not_ascii() {
+    let server = Server::start();
+    for port in [server.client[0], server.metrics[0]] {
+        let request = "GET //health?x=é HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        let answer = port.connect().http1(request).to_lowercase();
+        assert!(answer.starts_with("http/1.1 307 "), "{answer}");
+        // Go escapes these bytes; either form leads to the same page.
+        assert!(answer.replace("%c3%a9", "é").contains("\r\nlocation: /health?x=é\r\n"), "{answer}");
+    }
+}
