@@ -19,7 +19,7 @@ use crate::storage::directory::{NoFolderSync, files_in_order, if_exists};
 use crate::storage::driver::{Driver, MAX_CONCURRENT_REQUESTS};
 use crate::storage::headroom::Headroom;
 use crate::storage::location;
-use crate::storage::scan::{empty_if_missing, in_order};
+use crate::storage::scan::in_order;
 use crate::storage::store_errors::{
     is_archived, is_forbidden, is_full, is_missing_bucket, is_name_taken, refuses_change, refuses_conditions,
 };
@@ -365,7 +365,7 @@ impl Objects {
     /// # Errors
     /// `Store`.
     pub(crate) fn list(&self, folder: &str) -> Result<Vec<Listed>, Error> {
-        let listed = empty_if_missing(self.store.list(Some(&Path::from(folder)))).map_ok(Listed::from);
+        let listed = self.store.list(Some(&Path::from(folder))).map_ok(Listed::from);
         let mut listed: Vec<Listed> =
             self.driver.run(listed.try_collect()).map_err(|error| self.failed(folder, &error))?;
         self.found.store(true, Ordering::Relaxed);

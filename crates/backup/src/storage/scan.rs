@@ -8,8 +8,6 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, Result};
 
-use crate::storage::store_errors::is_missing_bucket;
-
 /// The number of names that must arrive in order before a store counts as one that sorts: one page of S3 and of Google.
 const SAMPLE: usize = 1000;
 
@@ -56,18 +54,10 @@ async fn with_sample(listed: Listing) -> Result<(Vec<ObjectMeta>, Listing)> {
     Ok((sample, listed.boxed()))
 }
 
-/// Makes a folder that does not exist an empty one. Only the first page can say so: later, it would cut the listing.
-pub(super) fn empty_if_missing(listed: Listing) -> Listing {
-    let is_missing = |error: &Error| matches!(error, Error::NotFound { .. }) && !is_missing_bucket(error);
-    let listed =
-        listed.enumerate().take_while(move |(at, item)| ready(*at > 0 || !item.as_ref().is_err_and(is_missing)));
-    listed.map(|(_, item)| item).boxed()
-}
-
 /// Leaves out the objects of deeper folders, which stores sort in different ways.
 fn directly_in(folder: &Path, listed: Listing) -> Listing {
     let depth = folder.parts().count() + 1;
-    empty_if_missing(listed).try_filter(move |object| ready(object.location.parts().count() == depth)).boxed()
+    listed.try_filter(move |object| ready(object.location.parts().count() == depth)).boxed()
 }
 
 /// Fails at a name that is out of order, and leaves out one that is repeated at the border of two pages.
@@ -132,8 +122,9 @@ mod tests {
 
     #[test]
     fn a_listing_that_breaks_off_or_goes_back_fails() {
-        assert_eq!(names(empty_if_missing(listing(&["404"]))), []);
-        assert!(matches!(&names(empty_if_missing(listing(&["a", "404"])))[..], [Ok(_), Err(_)]));
+        let in_root = |items| names(directly_in(&Path::default(), listing(items)));
+        assert!(matches!(&in_root(&["404"])[..], [Err(_)]));
+        assert!(matches!(&in_root(&["a", "404"])[..], [Ok(_), Err(_)]));
         assert!(matches!(&names(ascending(listing(&["a", "c", "c", "b"])))[..], [Ok(_), Ok(_), Err(_)]));
     }
 }

@@ -33,6 +33,22 @@ fn a_listing_that_cannot_be_continued_is_an_error() {
 }
 
 #[test]
+fn a_listing_that_is_not_found_is_an_error_and_no_empty_folder() {
+    isolated(&VARIABLES, |mock| {
+        for url in STORES {
+            mock.set(Mode::Healthy);
+            let repository = Repository::open_or_create(url, CLUSTER).expect("created");
+            back_up(&repository, &mut Cluster::new(1), 1).expect("written");
+            mock.change(Mode::UnroutedListings);
+            let bases = repository.bases().map(|(bases, _)| bases.len());
+            assert!(matches!(bases, Err(Error::Store { .. })), "{url}: {bases:?}");
+            let audit = repository.audit(&|_| ()).map(|audit| audit.good.len());
+            assert!(matches!(audit, Err(Error::Store { .. })), "{url}: {audit:?}");
+        }
+    });
+}
+
+#[test]
 fn keys_that_are_no_valid_paths_stop_nothing() {
     isolated(&VARIABLES, |mock| {
         for url in STORES {

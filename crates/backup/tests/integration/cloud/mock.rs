@@ -48,6 +48,8 @@ pub enum Mode {
     IgnoredOffsets,
     /// A listing with an offset is refused.
     RejectedOffsets,
+    /// A listing gets a 404 without an error code, as from a proxy that has lost its route.
+    UnroutedListings,
     /// A listing is empty if its offset is not the name of an object.
     OnlyExistingOffsets,
     /// A missing object is forbidden, as on Ceph under a policy for a prefix.
@@ -212,6 +214,7 @@ impl State {
             Method::GET if name.is_empty() && bucket != "backups" => {
                 error(404, if is_azure { "ContainerNotFound" } else { "NoSuchBucket" })
             }
+            Method::GET if name.is_empty() && self.mode == Mode::UnroutedListings => (404, "page not found".into()),
             Method::GET if name.is_empty() => (200, self.list(&query, is_azure).into()),
             Method::PUT => self.put(head, name, body, is_azure),
             Method::DELETE if self.mode == Mode::WriteOnce && is_azure => error(409, "BlobImmutableDueToPolicy"),
