@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose, SanType, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
 };
 
 use crate::files::KeyFiles;
@@ -88,7 +88,7 @@ fn generate(pair: &(PathBuf, PathBuf), hosts: &[String], validity_years: u32) ->
             Err(_) => params.subject_alt_names.push(SanType::DnsName(host.try_into()?)),
         }
     }
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let certificate = params.self_signed(&key)?;
     tracing::warn!(
         certificate_validity_bound_not_after = %params.not_after,
@@ -99,6 +99,11 @@ fn generate(pair: &(PathBuf, PathBuf), hosts: &[String], validity_years: u32) ->
     write(&pair.0, certificate.pem().as_bytes(), 0o644)?;
     tracing::info!(path = %pair.0.display(), "created cert file");
     Ok(())
+}
+
+/// A key on P-256. With the library's default, P-384, the handshakes between members on slow processors exceed their timeouts.
+pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 /// The key is written before the certificate and each file atomically, so if the certificate exists, the pair is

@@ -213,6 +213,7 @@ mod tests {
         };
         for (rule, expected) in [
             (to("STANDARD_IA", 30) + &to("GLACIER", 90) + &to("DEEP_ARCHIVE", 180), Some((90, "GLACIER"))),
+            (to("STANDARD_IA", 30) + "<Filter/>" + &to("GLACIER", 90), Some((90, "GLACIER"))),
             (to("ColdArchive", 7), Some((7, "ColdArchive"))),
             (to("GLACIER", 7).replace("<Days>7</Days>", "<Date>2030-01-01T00:00:00Z</Date>"), Some((0, "GLACIER"))),
             (to("GLACIER_IR", 7), None),
