@@ -88,7 +88,8 @@ fn generate(pair: &(PathBuf, PathBuf), hosts: &[String], validity_years: u32) ->
             Err(_) => params.subject_alt_names.push(SanType::DnsName(host.try_into()?)),
         }
     }
-    let key = new_key()?;
+    // No member verifies this certificate, so a larger curve would only make each handshake several times slower.
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?;
     tracing::warn!(
         certificate_validity_bound_not_after = %params.not_after,
@@ -99,11 +100,6 @@ fn generate(pair: &(PathBuf, PathBuf), hosts: &[String], validity_years: u32) ->
     write(&pair.0, certificate.pem().as_bytes(), 0o644)?;
     tracing::info!(path = %pair.0.display(), "created cert file");
     Ok(())
-}
-
-/// A key on P-256. With the library's default, P-384, the handshakes between members on slow processors exceed their timeouts.
-pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 /// The key is written before the certificate and each file atomically, so if the certificate exists, the pair is
