@@ -5,6 +5,7 @@
 //!
 //! * **More keys and signatures,** from RustCrypto: the curve P-521, which etcd's `--auto-tls` uses, ECDSA with SHA-512, and
 //!   RSA keys of unusual sizes. [`provider`] is ring's provider, extended by them.
+//! * **The key exchange X25519MLKEM768,** which Go prefers. Its ML-KEM is also from RustCrypto.
 //! * **Go's rules for certificates.** [`ServerVerifier`] and [`ClientVerifier`] accept the chains and names that Go accepts,
 //!   including a certificate that is itself in the [`Trust`], and no others.
 //!
@@ -38,6 +39,7 @@ mod credentials;
 pub mod date;
 mod ecdsa;
 mod hostname;
+mod hybrid;
 mod jws;
 mod live;
 mod p521;
@@ -70,16 +72,14 @@ pub use verify::{
 pub use words::{NOT_TLS, certificate_fault, handshake_text};
 pub use x509::Certificate;
 
-/// The TLS cryptography of ring, extended by the keys and signatures that it lacks.
+/// The TLS cryptography of ring, extended by the keys, signatures and key exchange that it lacks.
 pub fn provider() -> CryptoProvider {
-    CryptoProvider {
-        signature_verification_algorithms: *ALGORITHMS,
-        key_provider: &private_key::Keys,
-        ..ring_provider()
-    }
+    let mut ring = ring_provider();
+    ring.kx_groups.insert(0, &hybrid::X25519MlKem768);
+    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &private_key::Keys, ..ring }
 }
 
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, as SECURITY.md says")]
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, which `provider` adds")]
 fn ring_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
