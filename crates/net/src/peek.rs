@@ -12,17 +12,35 @@ use crate::socket::Stream;
 /// Enough for a request line or a TLS ClientHello.
 const PEEK_BYTES: usize = 4096;
 const CLOSED_INTERVAL: Duration = Duration::from_secs(1);
+/// A ClientHello with a post-quantum key share takes two packets. After so many waits for its rest, the part counts.
+const MAX_WAITS_FOR_REST: usize = 100;
+const REST_INTERVAL: Duration = Duration::from_millis(20);
+/// The type of the TLS record that has a ClientHello.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 impl Stream {
-    /// Waits for the first bytes, and returns whether they contain `text`.
+    /// Waits for the first bytes, or for the first TLS record, and returns whether they contain `text`.
     ///
     /// # Errors
     /// The connection fails.
     pub async fn first_bytes_contain(&self, text: &str) -> io::Result<bool> {
+        let mut bytes = self.peek().await?;
+        for _ in 0..MAX_WAITS_FOR_REST {
+            if !is_partial_record(&bytes) {
+                break;
+            }
+            // Unread bytes keep the socket readable, so there is no event to wait for.
+            tokio::time::sleep(REST_INTERVAL).await;
+            bytes = self.peek().await?;
+        }
+        Ok(bytes.windows(text.len()).any(|window| window == text.as_bytes()))
+    }
+
+    async fn peek(&self) -> io::Result<Vec<u8>> {
         let peek = |socket: BorrowedFd<'_>| {
             let mut bytes = [0; PEEK_BYTES];
             let (len, _) = recv(socket, &mut bytes[..], RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
-            Ok(bytes[..len].windows(text.len()).any(|window| window == text.as_bytes()))
+            Ok(bytes[..len].to_vec())
         };
         match self {
             Self::Tcp(socket) => socket.async_io(Interest::READABLE, || peek(socket.as_fd())).await,
@@ -43,5 +61,15 @@ impl Stream {
             // Unread bytes keep the socket readable, so there is no event to wait for.
             tokio::time::sleep(CLOSED_INTERVAL).await;
         }
+    }
+}
+
+/// Whether `bytes` begin a TLS handshake record, of which a later look can show more.
+fn is_partial_record(bytes: &[u8]) -> bool {
+    match bytes {
+        [TLS_HANDSHAKE, _, _, high, low, body @ ..] => {
+            body.len() < usize::from(u16::from_be_bytes([*high, *low])) && bytes.len() < PEEK_BYTES
+        }
+        _ => bytes.first() == Some(&TLS_HANDSHAKE),
     }
 }
