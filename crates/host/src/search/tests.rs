@@ -149,6 +149,11 @@ fn a_wrapper_that_only_prepares_the_environment_leaves_no_doubt() {
         ("/wrapper", "ulimit -n 65536 || true\nexport TZ=UTC\nexec nice -n -5 etcd", "a"),
         ("/wrapper", "if [ ! -d /run/a ]; then\n  mkdir /run/a\nfi\ncd /srv || exit 1\nexec etcd --name=b", "b"),
         ("/wrapper", "exec etcd $ARGS", "b"),
+        ("/wrapper", "unset HTTP_PROXY https_proxy\nexec etcd \"$@\"", "a"),
+        ("/wrapper", "unset HTTP_PROXY\nsleep 1 &\nexec etcd --name=b", "b"),
+        ("/wrapper", "test -e /direct && unset -v HTTP_PROXY\nexec etcd", "a"),
+        ("/wrapper", "unset ETCD_NAME && exec etcd --name=b", "b"),
+        ("/wrapper", "unset ETCD_NAME\nexport ETCD_NAME=b\nexec etcd", "b"),
         ("/wrapper", "/usr/bin/etcd --version\nexec etcd --name=b", "b"),
         ("/wrapper $ARGS", "etcd --version | head -n 1\nexec etcd \"$@\"", "b"),
         ("/wrapper $ARGS", "exec /opt/etcd \"$@\" 2>&1 | tee -a /log | logger --name=c", "b"),
@@ -163,6 +168,15 @@ fn a_wrapper_that_only_prepares_the_environment_leaves_no_doubt() {
     }
     let member = wrapped("/bin/sh -c 'cd /srv && exec etcd'", "");
     assert!(member.doubts.is_empty() && member.flag("data-dir").ends_with("/srv/data"), "{member:?}");
+}
+
+#[test]
+fn a_setting_that_a_wrapper_unsets_has_its_default() {
+    let default = members(&[("etc/systemd/system/dolmen.service", "ExecStart=/usr/bin/etcd")]).remove(0);
+    for lines in ["unset ETCD_NAME", "export ETCD_NAME=b\nunset -v TZ ETCD_NAME"] {
+        let member = wrapped("/wrapper", &format!("{lines}\nexec etcd"));
+        assert_eq!((member.flag("name"), &member.doubts[..]), (default.flag("name"), &[][..]), "{lines}");
+    }
 }
 
 #[test]
@@ -182,7 +196,9 @@ fn a_wrapper_that_may_change_a_setting_has_a_doubt() {
         "H=$(hostname | cut -d. -f1) ETCD_NAME=b",
         "shopt -s lastpipe\necho b | cat|read ETCD_NAME",
         "cat /more | while read -r line; do export ETCD_NAME=b; done",
-        "unset ETCD_DATA_DIR",
+        "test -e /new && unset ETCD_DATA_DIR",
+        "unset ETCD_DATA_DIR | cat",
+        "unset ${!ETCD_*}",
         "set -- --name=b",
         "A=b . /more",
         "eval \"$(settings)\"",
@@ -196,7 +212,9 @@ fn a_wrapper_that_may_change_a_setting_has_a_doubt() {
         "cat /more | xargs etcd",
         "etcd --version\nETCD_DATA_DIR=/other\nexec etcd --name=b",
         "test -e /new && ETCD_DATA_DIR=/other\nexec etcd --name=b",
-        "unset ETCD_DATA_DIR\nexec etcd --name=b",
+        "test -e /new && unset ETCD_DATA_DIR\nexec etcd --name=b",
+        "unset $NAMES\nexec etcd --name=b",
+        "unset ARGS\nexec etcd $ARGS",
         "exec nice chroot /jail etcd",
         "exec ionice -c2 env ETCD_DATA_DIR=/other etcd",
         "if [ -e /new ]; then\nexec etcd --name=b\nelse\nexec etcd --name=c\nfi",

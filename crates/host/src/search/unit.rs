@@ -26,7 +26,7 @@ const UNIT_DIRS: [&str; 6] = [
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
 /// The commands of a shell that change the variables or the working directory of the programs that it starts.
-const SHELL_SETUP: [&str; 5] = [".", "source", "export", "unset", "cd"];
+const SHELL_SETUP: [&str; 4] = [".", "source", "export", "cd"];
 
 #[derive(Default)]
 pub struct Service {
@@ -303,6 +303,7 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
         [] => return false,
     };
     let (Some(wrapper), file) = (wrapper, file.to_owned()) else { return false };
+    wrapper.unset.iter().for_each(|name| start.unset(name));
     start.variables.extend(Variable::all(wrapper.variables, &file));
     (start.arguments, start.working_dir) = (wrapper.command, wrapper.working_dir);
     if wrapper.has_own_flags {
@@ -314,9 +315,12 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
 fn has_shell_setup(script: &str) -> bool {
     let code = script.lines().filter(|line| !line.trim_start().starts_with('#'));
     code.flat_map(|line| line.split([';', '&', '|'])).any(|command| {
+        let words = words(command);
         // An assignment reaches the member without `export` if the unit has set that variable.
-        let assigns = matches!(words(command).last(), Some(word) if is_setting(word) && word.contains('='));
-        assigns || command.split_whitespace().any(|word| SHELL_SETUP.contains(&word))
+        let assigns = words.last().is_some_and(|word| is_setting(word) && word.contains('='));
+        let may_be_setting = |name: &String| is_setting(name) || name.contains(['$', '`']);
+        let unsets = words.iter().skip_while(|word| *word != "unset").any(may_be_setting);
+        assigns || unsets || command.split_whitespace().any(|word| SHELL_SETUP.contains(&word))
     })
 }
 

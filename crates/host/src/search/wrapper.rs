@@ -10,12 +10,12 @@ use super::unit::{file_name, words};
 use crate::processes::member_arguments;
 
 /// The shell's own words that can change variables, arguments or the working directory in ways that are not followed here.
-const NOT_UNDERSTOOD: [&str; 20] = [
+const NOT_UNDERSTOOD: [&str; 19] = [
     ".", "alias", "builtin", "case", "command", "declare", "eval", "exec", "for", "function", "getopts", "local",
-    "popd", "pushd", "read", "readonly", "shift", "source", "typeset", "unset",
+    "popd", "pushd", "read", "readonly", "shift", "source", "typeset",
 ];
 /// The shell's own commands whose effect on the member is followed here.
-const CHANGE_THE_SHELL: [&str; 2] = ["cd", "export"];
+const CHANGE_THE_SHELL: [&str; 3] = ["cd", "export", "unset"];
 /// Programs that run their last arguments, with the same variables and files.
 const LAUNCHERS: [&str; 5] = ["chrt", "ionice", "nice", "numactl", "taskset"];
 /// The words that stand for all of a script's arguments, without their quotes.
@@ -30,8 +30,10 @@ pub struct Wrapper {
     pub has_own_flags: bool,
     /// The member's variables that the script sets.
     pub variables: Vec<(String, String)>,
+    /// The member's variables that the script removes. Those in `variables` are set after that.
+    pub unset: Vec<String>,
     pub working_dir: Option<String>,
-    /// The names of all variables that the script sets.
+    /// The names of all variables that the script sets or removes.
     assigned: BTreeSet<String>,
 }
 
@@ -48,9 +50,9 @@ impl Wrapper {
         let (mut wrapper, mut commands) = (Self::default(), commands(script)?);
         let last = commands.pop().filter(|last| !last.is_conditional)?.words;
         for Command { words, is_conditional } in &commands {
-            let before = (wrapper.variables.len(), wrapper.working_dir.clone());
+            let before = wrapper.effects();
             wrapper.prepare(words)?;
-            if *is_conditional && before != (wrapper.variables.len(), wrapper.working_dir.clone()) {
+            if *is_conditional && before != wrapper.effects() {
                 return None;
             }
         }
@@ -77,11 +79,17 @@ impl Wrapper {
         Some(wrapper)
     }
 
+    /// Differs after each command that changes the member's settings.
+    fn effects(&self) -> (usize, usize, Option<String>) {
+        (self.variables.len(), self.unset.len(), self.working_dir.clone())
+    }
+
     /// Notes the effect of a command that runs before the member.
     fn prepare(&mut self, command: &[String]) -> Option<()> {
         let (first, rest) = command.split_first()?;
         match (first.as_str(), rest) {
             ("export", _) => rest.iter().try_for_each(|word| self.export(word)),
+            ("unset", _) => rest.iter().filter(|word| *word != "-v").try_for_each(|name| self.remove(name)),
             ("cd", [directory]) if directory.starts_with('/') => {
                 self.working_dir = Some(literal(directory)?.to_owned());
                 Some(())
@@ -108,6 +116,18 @@ impl Wrapper {
         }
         if is_setting(name) {
             self.variables.push((name.to_owned(), literal(value?)?.to_owned()));
+        }
+        self.assigned.insert(name.to_owned());
+        Some(())
+    }
+
+    fn remove(&mut self, name: &str) -> Option<()> {
+        if !name.chars().all(is_name_letter) {
+            return None;
+        }
+        if is_setting(name) {
+            self.variables.retain(|(set, _)| set != name);
+            self.unset.push(name.to_owned());
         }
         self.assigned.insert(name.to_owned());
         Some(())
