@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P384_SHA384, PublicKeyData, date_time_ymd,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -30,7 +30,7 @@ impl Authority {
     /// # Errors
     /// The system has no randomness.
     pub fn generate() -> Result<Self, TlsError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384)?;
         Ok(Self { certificate: own_params().self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
@@ -44,7 +44,7 @@ impl Authority {
         params.subject_alt_names = CertificateParams::new([host.to_owned()])?.subject_alt_names;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let pair = KeyPair::generate()?;
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384)?;
         let issued = params.signed_by(&pair, &issuer)?;
         if let Some(dir) = cert.parent() {
             let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
