@@ -72,8 +72,7 @@ impl StartupGate {
 impl Pages for State {
     /// Returns true if the client asks for the conditions or liveness, or else false once it has disconnected.
     async fn should_answer(&self, stream: &Stream) -> bool {
-        let asks = stream.first_bytes_contain(PATH).await.unwrap_or(false)
-            || stream.first_bytes_contain("GET /livez").await.unwrap_or(false);
+        let asks = stream.first_bytes_contain(&[PATH, "GET /livez"]).await.unwrap_or(false);
         if !asks {
             stream.closed().await;
         }

@@ -4,11 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use dolmen_http2::PREFACE;
-use dolmen_net::Rewind;
+use dolmen_net::{Rewind, TLS_HANDSHAKE};
 use tokio::io::AsyncRead;
 
-/// The first byte of a TLS handshake.
-const TLS_HANDSHAKE: u8 = 0x16;
 /// Time limit for a client to send enough to detect the protocol.
 const SNIFF_TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -44,6 +44,7 @@ pub use expiry::{Expiry, ExpiryWarnings};
 pub use handshake::{HANDSHAKE_TIMEOUT, ServerTls, handshake_reason};
 pub use limit::{ConnectionLimit, Held, OpenStream, Permit, Shares, raise_descriptors};
 pub use log_limit::LogLimit;
+pub use peek::TLS_HANDSHAKE;
 pub use rewind::Rewind;
 pub use runtime::spawn_runtime;
 pub use socket::{Accepted, Bound, Listener, Stream, bind_tcp, bind_tcp_shared, bind_unix, keep_alive};

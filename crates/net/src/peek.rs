@@ -15,15 +15,15 @@ const CLOSED_INTERVAL: Duration = Duration::from_secs(1);
 /// A ClientHello with a post-quantum key share takes two packets. After so many waits for its rest, the part counts.
 const MAX_WAITS_FOR_REST: usize = 100;
 const REST_INTERVAL: Duration = Duration::from_millis(20);
-/// The type of the TLS record that has a ClientHello.
-const TLS_HANDSHAKE: u8 = 0x16;
+/// The first byte of a TLS connection: the type of the record that has the ClientHello.
+pub const TLS_HANDSHAKE: u8 = 0x16;
 
 impl Stream {
-    /// Waits for the first bytes, or for the first TLS record, and returns whether they contain `text`.
+    /// Waits for the first bytes, or for the first TLS record, and returns whether they contain one of `texts`.
     ///
     /// # Errors
     /// The connection fails.
-    pub async fn first_bytes_contain(&self, text: &str) -> io::Result<bool> {
+    pub async fn first_bytes_contain(&self, texts: &[&str]) -> io::Result<bool> {
         let mut bytes = self.peek().await?;
         for _ in 0..MAX_WAITS_FOR_REST {
             if !is_partial_record(&bytes) {
@@ -33,7 +33,7 @@ impl Stream {
             tokio::time::sleep(REST_INTERVAL).await;
             bytes = self.peek().await?;
         }
-        Ok(bytes.windows(text.len()).any(|window| window == text.as_bytes()))
+        Ok(texts.iter().any(|text| bytes.windows(text.len()).any(|window| window == text.as_bytes())))
     }
 
     async fn peek(&self) -> io::Result<Vec<u8>> {

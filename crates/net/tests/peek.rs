@@ -21,7 +21,7 @@ async fn a_tls_record_that_arrives_in_two_parts_is_searched_whole() {
             tokio::time::sleep(Duration::from_millis(50)).await;
             client.write_all(&record[cut..]).await.expect("written");
         };
-        let (found, ()) = tokio::join!(server.first_bytes_contain("needle"), send_rest);
+        let (found, ()) = tokio::join!(server.first_bytes_contain(&["other", "needle"]), send_rest);
         assert!(found.expect("readable"), "cut at {cut}");
     }
 }
@@ -30,5 +30,5 @@ async fn a_tls_record_that_arrives_in_two_parts_is_searched_whole() {
 async fn the_wait_for_the_rest_of_a_record_ends() {
     let (mut client, server) = UnixStream::pair().expect("sockets");
     client.write_all(&record()[..100]).await.expect("written");
-    assert!(!Stream::Unix(server).first_bytes_contain("needle").await.expect("readable"));
+    assert!(!Stream::Unix(server).first_bytes_contain(&["needle"]).await.expect("readable"));
 }
