@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use crate::member::Cluster;
 use crate::run::Result;
@@ -35,11 +35,13 @@ pub fn enable(cluster: &mut Cluster, dir: &Path, ports: &[(u16, u16)]) -> Result
 
 /// Writes an authority, and one certificate for all members and clients.
 fn write_certificates(dir: &Path) -> std::result::Result<(), Box<dyn std::error::Error>> {
-    let (mut authority, authority_key) = (CertificateParams::default(), KeyPair::generate()?);
+    // A library's default can change, and the curve decides what a handshake costs.
+    let new_key = || KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256);
+    let (mut authority, authority_key) = (CertificateParams::default(), new_key()?);
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority.distinguished_name.push(DnType::CommonName, "ca");
     std::fs::write(dir.join("ca.crt"), authority.self_signed(&authority_key)?.pem())?;
-    let (member, key) = (CertificateParams::new(["localhost", "127.0.0.1"].map(str::to_owned))?, KeyPair::generate()?);
+    let (member, key) = (CertificateParams::new(["localhost", "127.0.0.1"].map(str::to_owned))?, new_key()?);
     std::fs::write(dir.join("server.crt"), member.signed_by(&key, &Issuer::new(authority, authority_key))?.pem())?;
     Ok(std::fs::write(dir.join("server.key.insecure"), key.serialize_pem())?)
 }
