@@ -149,7 +149,7 @@ fn a_wrapper_that_only_prepares_the_environment_leaves_no_doubt() {
         ("/wrapper", "ulimit -n 65536 || true\nexport TZ=UTC\nexec nice -n -5 etcd", "a"),
         ("/wrapper", "if [ ! -d /run/a ]; then\n  mkdir /run/a\nfi\ncd /srv || exit 1\nexec etcd --name=b", "b"),
         ("/wrapper", "exec etcd $ARGS", "b"),
-        ("/wrapper", "unset HTTP_PROXY https_proxy\nexec etcd \"$@\"", "a"),
+        ("/wrapper", "unset HTTP_PROXY https_proxy 2>/dev/null\nexec etcd \"$@\"", "a"),
         ("/wrapper", "unset HTTP_PROXY\nsleep 1 &\nexec etcd --name=b", "b"),
         ("/wrapper", "test -e /direct && unset -v HTTP_PROXY\nexec etcd", "a"),
         ("/wrapper", "unset ETCD_NAME && exec etcd --name=b", "b"),
@@ -213,6 +213,7 @@ fn a_wrapper_that_may_change_a_setting_has_a_doubt() {
         "etcd --version\nETCD_DATA_DIR=/other\nexec etcd --name=b",
         "test -e /new && ETCD_DATA_DIR=/other\nexec etcd --name=b",
         "test -e /new && unset ETCD_DATA_DIR\nexec etcd --name=b",
+        "test -e /new && unset HTTP_PROXY \\\n  ETCD_DATA_DIR\nexec etcd --name=b",
         "unset $NAMES\nexec etcd --name=b",
         "unset ARGS\nexec etcd $ARGS",
         "exec nice chroot /jail etcd",
@@ -221,6 +222,8 @@ fn a_wrapper_that_may_change_a_setting_has_a_doubt() {
     ] {
         assert!(!wrapped("/wrapper", lines).doubts.is_empty(), "{lines}");
     }
+    let line = "/bin/sh -c 'unset HTTP_PROXY; ETCD_DATA_DIR=/other exec etcd $UNKNOWN'";
+    assert!(!wrapped(line, "").doubts.is_empty());
     let unit = ("etc/systemd/system/etcd.service", "ExecStart=/etcd --name=b");
     assert!(!members(&[unit, ("etcd", "#!/bin/sh\n. /more\nexec /opt/etcd \"$@\"\n")])[0].doubts.is_empty());
 }

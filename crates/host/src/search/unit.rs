@@ -239,7 +239,8 @@ impl Host {
         // A program such as `ionice` passes its last arguments on.
         let shows_member = (0..arguments.len()).any(|at| member_arguments(&arguments[at..]).is_some());
         let is_computed = prefix.iter().any(|word| word.starts_with("ETCD_") && word.contains('$'));
-        if has_setup || is_computed || !shows_member {
+        let assigns_later = command.iter().any(|word| assigns_setting(word));
+        if has_setup || is_computed || assigns_later || !shows_member {
             service.doubts.push(format!("{} may give the member other settings", service.unit.program));
         }
         start.arguments = arguments;
@@ -312,12 +313,16 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
     true
 }
 
+fn assigns_setting(word: &str) -> bool {
+    is_setting(word) && word.contains('=')
+}
+
 fn has_shell_setup(script: &str) -> bool {
-    let code = script.lines().filter(|line| !line.trim_start().starts_with('#'));
-    code.flat_map(|line| line.split([';', '&', '|'])).any(|command| {
+    let code: Vec<&str> = script.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
+    code.join("\n").replace("\\\n", " ").split(['\n', ';', '&', '|']).any(|command| {
         let words = words(command);
         // An assignment reaches the member without `export` if the unit has set that variable.
-        let assigns = words.last().is_some_and(|word| is_setting(word) && word.contains('='));
+        let assigns = words.last().is_some_and(|word| assigns_setting(word));
         let may_be_setting = |name: &String| is_setting(name) || name.contains(['$', '`']);
         let unsets = words.iter().skip_while(|word| *word != "unset").any(may_be_setting);
         assigns || unsets || command.split_whitespace().any(|word| SHELL_SETUP.contains(&word))

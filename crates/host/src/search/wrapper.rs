@@ -89,7 +89,10 @@ impl Wrapper {
         let (first, rest) = command.split_first()?;
         match (first.as_str(), rest) {
             ("export", _) => rest.iter().try_for_each(|word| self.export(word)),
-            ("unset", _) => rest.iter().filter(|word| *word != "-v").try_for_each(|name| self.remove(name)),
+            ("unset", _) => {
+                let before_redirection = rest.iter().take_while(|word| !word.contains('>'));
+                before_redirection.filter(|word| *word != "-v").try_for_each(|name| self.remove(name))
+            }
             ("cd", [directory]) if directory.starts_with('/') => {
                 self.working_dir = Some(literal(directory)?.to_owned());
                 Some(())
