@@ -7,6 +7,7 @@ mod connection;
 mod environment;
 mod others;
 mod pod;
+mod script;
 mod settings;
 #[cfg(test)]
 mod tests;

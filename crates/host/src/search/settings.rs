@@ -75,6 +75,11 @@ impl Start {
         settings
     }
 
+    /// Whether the arguments have this flag.
+    pub fn has_flag(&self, flag: &str) -> bool {
+        of_arguments(&self.arguments).any(|(name, _)| name == flag)
+    }
+
     pub fn is_mounted(&self, path: &str) -> bool {
         self.mounts.is_empty() || self.mounts.iter().any(|(at, _)| Path::new(path).starts_with(at))
     }

@@ -149,6 +149,8 @@ fn a_wrapper_that_only_prepares_the_environment_leaves_no_doubt() {
         ("/wrapper", "ulimit -n 65536 || true\nexport TZ=UTC\nexec nice -n -5 etcd", "a"),
         ("/wrapper", "if [ ! -d /run/a ]; then\n  mkdir /run/a\nfi\ncd /srv || exit 1\nexec etcd --name=b", "b"),
         ("/wrapper", "exec etcd $ARGS", "b"),
+        ("/wrapper", "exec env -u http_proxy TZ=UTC etcd", "a"),
+        ("/wrapper", "exec > >(logger -t etcd) 2>&1\netcd --version\nexec etcd", "a"),
         ("/wrapper", "unset HTTP_PROXY https_proxy 2>/dev/null\nexec etcd \"$@\"", "a"),
         ("/wrapper", "unset HTTP_PROXY\nsleep 1 &\nexec etcd --name=b", "b"),
         ("/wrapper", "test -e /direct && unset -v HTTP_PROXY\nexec etcd", "a"),
@@ -168,6 +170,22 @@ fn a_wrapper_that_only_prepares_the_environment_leaves_no_doubt() {
     }
     let member = wrapped("/bin/sh -c 'cd /srv && exec etcd'", "");
     assert!(member.doubts.is_empty() && member.flag("data-dir").ends_with("/srv/data"), "{member:?}");
+}
+
+#[test]
+fn a_script_with_one_literal_start_leaves_no_doubt_unless_it_names_an_essential_setting() {
+    for (lines, flags) in [
+        ("for name in http_proxy https_proxy; do unset $name; done", ""),
+        ("unset $(env | grep -i _proxy | cut -d= -f1)", ""),
+        ("unset ${!ETCDCTL_@}", ""),
+        ("ETCD_LOG_LEVEL=warn", ""),
+        ("ETCD_BIN=/usr/bin/etcd\n$ETCD_BIN --version", ""),
+        ("if [ -d \"${ETCD_DATA_DIR}/member\" ]; then unset ETCD_INITIAL_CLUSTER_STATE; fi", ""),
+        ("unset ${!ETCD_@}", "--data-dir /data"),
+    ] {
+        let member = wrapped("/wrapper", &format!("{lines}\nexec etcd --name=b {flags}"));
+        assert_eq!((member.flag("name"), &member.doubts[..]), ("b", &[][..]), "{lines}");
+    }
 }
 
 #[test]
@@ -214,7 +232,10 @@ fn a_wrapper_that_may_change_a_setting_has_a_doubt() {
         "test -e /new && ETCD_DATA_DIR=/other\nexec etcd --name=b",
         "test -e /new && unset ETCD_DATA_DIR\nexec etcd --name=b",
         "test -e /new && unset HTTP_PROXY \\\n  ETCD_DATA_DIR\nexec etcd --name=b",
-        "unset $NAMES\nexec etcd --name=b",
+        "unset ${!ETCD_@}\nexec etcd --name=b",
+        "for name in TZ ETCD_DATA_DIR; do unset $name; done\nexec etcd --name=b",
+        "set -a\nETCD_WAL_DIR=/other\nexec etcd --name=b",
+        "exec >/log etcd --name=c\nexec etcd",
         "unset ARGS\nexec etcd $ARGS",
         "exec nice chroot /jail etcd",
         "exec ionice -c2 env ETCD_DATA_DIR=/other etcd",

@@ -8,8 +8,8 @@ use dolmen_flags::{FlagKind, file};
 
 use super::environment::EnvironmentFile;
 use super::settings::{Start, Variable};
-use super::wrapper::{Wrapper, is_setting};
-use super::{Host, is_trusted};
+use super::wrapper::Wrapper;
+use super::{Host, is_trusted, script};
 use crate::processes::member_arguments;
 use crate::setup::CREDENTIALS;
 use crate::{Mistake, Unit, UnitState};
@@ -25,8 +25,6 @@ const UNIT_DIRS: [&str; 6] = [
 ];
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
-/// The commands of a shell that change the variables or the working directory of the programs that it starts.
-const SHELL_SETUP: [&str; 4] = [".", "source", "export", "cd"];
 
 #[derive(Default)]
 pub struct Service {
@@ -221,15 +219,13 @@ impl Host {
         if follow_wrapper(start, &service.unit.program) {
             return;
         }
-        let (inner, script) = match &start.arguments[..] {
+        let file = small_script(&service.unit.program).unwrap_or_default();
+        let (inner, text) = match &start.arguments[..] {
             [shell, option, line] if shell.ends_with("sh") && option == "-c" => (Some(words(line)), line.clone()),
-            _ => {
-                let script = small_script(&service.unit.program).unwrap_or_default();
-                (script_commands(&script).pop().inspect(|_| start.file.clone_from(&service.unit.program)), script)
-            }
+            _ => (script::starts(&file).pop().inspect(|_| start.file.clone_from(&service.unit.program)), file.clone()),
         };
-        let is_unread = inner.is_none() && !script.is_empty();
-        let has_setup = is_unread || has_shell_setup(&script) || script_commands(&script).len() > 1;
+        let is_unread = inner.is_none() && !text.is_empty();
+        let has_setup = is_unread || script::has_shell_setup(&text) || script::starts(&text).len() > 1;
         let command = inner.unwrap_or_else(|| start.arguments.clone());
         let is_prefix = |word: &&String| word.contains('=') || ["exec", "env"].contains(&file_name(word));
         let (prefix, command) = command.split_at(command.iter().take_while(is_prefix).count());
@@ -239,11 +235,12 @@ impl Host {
         // A program such as `ionice` passes its last arguments on.
         let shows_member = (0..arguments.len()).any(|at| member_arguments(&arguments[at..]).is_some());
         let is_computed = prefix.iter().any(|word| word.starts_with("ETCD_") && word.contains('$'));
-        let assigns_later = command.iter().any(|word| assigns_setting(word));
-        if has_setup || is_computed || assigns_later || !shows_member {
+        start.arguments = arguments;
+        // The assignments in the prefix are known, so they are not searched.
+        let is_changed = [file, command.join(" ")].iter().any(|code| script::may_change_essential_setting(code, start));
+        if has_setup || is_computed || is_changed || !shows_member {
             service.doubts.push(format!("{} may give the member other settings", service.unit.program));
         }
-        start.arguments = arguments;
     }
 }
 
@@ -311,30 +308,6 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
         start.file = file;
     }
     true
-}
-
-fn assigns_setting(word: &str) -> bool {
-    is_setting(word) && word.contains('=')
-}
-
-fn has_shell_setup(script: &str) -> bool {
-    let code: Vec<&str> = script.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
-    code.join("\n").replace("\\\n", " ").split(['\n', ';', '&', '|']).any(|command| {
-        let words = words(command);
-        // An assignment reaches the member without `export` if the unit has set that variable.
-        let assigns = words.last().is_some_and(|word| assigns_setting(word));
-        let may_be_setting = |name: &String| is_setting(name) || name.contains(['$', '`']);
-        let unsets = words.iter().skip_while(|word| *word != "unset").any(may_be_setting);
-        assigns || unsets || command.split_whitespace().any(|word| SHELL_SETUP.contains(&word))
-    })
-}
-
-/// The lines of a script that start a member, except those that depend on the script's own arguments or variables.
-fn script_commands(text: &str) -> Vec<Vec<String>> {
-    let text = text.replace("\\\n", "");
-    let lines = text.lines().filter(|line| !line.contains('$'));
-    let commands = lines.map(|line| words(line.trim_start().trim_start_matches("exec ")));
-    commands.filter(|command| command.len() > 1 && member_arguments(command).is_some()).collect()
 }
 
 /// Whether a word is a member's flag whose value is the next word.

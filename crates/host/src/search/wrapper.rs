@@ -56,10 +56,7 @@ impl Wrapper {
                 return None;
             }
         }
-        let is_prefix = |word: &&String| word.contains('=') || ["exec", "env"].contains(&file_name(word));
-        let (prefix, command) = last.split_at(last.iter().take_while(is_prefix).count());
-        prefix.iter().filter(|word| word.contains('=')).try_for_each(|word| wrapper.export(word))?;
-        for word in command {
+        for word in wrapper.apply_prefix(&last)? {
             let expanded = match ALL_ARGUMENTS.contains(&word.as_str()) {
                 true => arguments.to_vec(),
                 false => wrapper.expand(word, script, start)?,
@@ -79,6 +76,18 @@ impl Wrapper {
         Some(wrapper)
     }
 
+    /// Notes the effect of the assignments and of `env` at the beginning of the member's command, and returns its rest.
+    fn apply_prefix<'w>(&mut self, mut command: &'w [String]) -> Option<&'w [String]> {
+        loop {
+            command = match command {
+                [program, rest @ ..] if ["exec", "env"].contains(&file_name(program)) && !program.contains('=') => rest,
+                [option, name, rest @ ..] if option == "-u" => self.remove(name).map(|()| rest)?,
+                [assignment, rest @ ..] if assignment.contains('=') => self.export(assignment).map(|()| rest)?,
+                _ => return Some(command),
+            };
+        }
+    }
+
     /// Differs after each command that changes the member's settings.
     fn effects(&self) -> (usize, usize, Option<String>) {
         (self.variables.len(), self.unset.len(), self.working_dir.clone())
@@ -92,6 +101,10 @@ impl Wrapper {
             ("unset", _) => {
                 let before_redirection = rest.iter().take_while(|word| !word.contains('>'));
                 before_redirection.filter(|word| *word != "-v").try_for_each(|name| self.remove(name))
+            }
+            // Without a program, it redirects the output of all later commands.
+            ("exec", [redirection, ..]) if redirection.trim_start_matches(['1', '2']).starts_with('>') => {
+                (1..command.len()).all(|at| member_arguments(&command[at..]).is_none()).then_some(())
             }
             ("cd", [directory]) if directory.starts_with('/') => {
                 self.working_dir = Some(literal(directory)?.to_owned());
@@ -152,12 +165,12 @@ impl Wrapper {
     }
 }
 
-fn is_name_letter(letter: char) -> bool {
+pub fn is_name_letter(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || letter == '_'
 }
 
 /// Whether a word begins with the name of a variable that a member reads.
-pub fn is_setting(word: &str) -> bool {
+fn is_setting(word: &str) -> bool {
     word.starts_with("ETCD_") || word.starts_with("DOLMEN_")
 }
 
