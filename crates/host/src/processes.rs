@@ -180,8 +180,7 @@ pub fn member_arguments(words: &[String]) -> Option<&[String]> {
     let (program, arguments) = words.split_first()?;
     let program = program.rsplit('/').next()?;
     match arguments.first().map(String::as_str) {
-        Some("gateway" | "grpc-proxy") => None,
-        Some("--version" | "-version" | "--help" | "-help" | "-h") if arguments.len() == 1 => None,
+        Some("gateway" | "grpc-proxy" | "--version" | "-version" | "--help" | "-help" | "-h") => None,
         _ if is_named(program, "etcd") => Some(arguments),
         _ if !is_named(program, "dolmen") => None,
         Some("serve") => Some(&arguments[1..]),

@@ -29,6 +29,19 @@ pub fn starts(script: &str) -> Vec<Vec<String>> {
     commands.filter(|command| command.len() > 1 && member_arguments(command).is_some()).collect()
 }
 
+/// Whether the script ends by giving its own arguments to one program, or to a container that has the data directory at
+/// the same path, as Kubespray's does.
+pub fn passes_arguments_on(script: &str, start: &Start) -> bool {
+    let text = code(script).collect::<Vec<_>>().join("\n").replace("\\\n", " ");
+    let last = words(text.trim_end().lines().last().unwrap_or_default().trim_start().trim_start_matches("exec "));
+    let [launch @ .., _program, arguments] = &last[..] else { return false };
+    let own_mount = start.settings().get("data-dir").map(|directory| format!("{directory}:{directory}:"));
+    let has_own_mount = own_mount.is_some_and(|mount| launch.iter().any(|word| format!("{word}:").starts_with(&mount)));
+    let changes_arguments =
+        text.contains("set --") || words(&text).iter().any(|word| word == "shift" || word == "eval");
+    arguments == "$@" && !changes_arguments && (launch.is_empty() || has_own_mount)
+}
+
 pub fn has_shell_setup(script: &str) -> bool {
     code(script).flat_map(|line| line.split([' ', '\t', ';', '&', '|'])).any(|word| SHELL_SETUP.contains(&word))
 }
@@ -36,7 +49,9 @@ pub fn has_shell_setup(script: &str) -> bool {
 /// Whether the script names an essential variable other than to read it, as an assignment or `unset` does. `start` has the
 /// member's arguments and the variables of its unit.
 pub fn may_change_essential_setting(script: &str, start: &Start) -> bool {
-    let names: Vec<&str> = code(script).flat_map(names_not_read).collect();
+    let lines = code(script).map(|line| line.split_once(" #").map_or(line, |(before_comment, _)| before_comment));
+    let commands = lines.flat_map(|line| line.split([';', '&', '|'])).filter(|command| !only_prints(command));
+    let names: Vec<&str> = commands.flat_map(names_not_read).collect();
     // Such as `unset ${!ETCD_@}`.
     let is_prefix_of = |name: &str, variable: &str| {
         name.ends_with('_') && variable.starts_with(name) && start.variable(variable).is_some()
@@ -51,9 +66,14 @@ fn code(script: &str) -> impl Iterator<Item = &str> {
     script.lines().filter(|line| !line.trim_start().starts_with('#'))
 }
 
-/// The names in a line that do not follow `$` or `${`.
-fn names_not_read(line: &str) -> impl Iterator<Item = &str> {
-    line.split('$').enumerate().flat_map(|(index, part)| {
+fn only_prints(command: &str) -> bool {
+    let mut words = command.split_whitespace().skip_while(|word| ["{", "do", "else", "then"].contains(word));
+    matches!(words.next(), Some("echo" | "logger" | "printf")) && words.next() != Some("-v")
+}
+
+/// The names in a command that do not follow `$` or `${`.
+fn names_not_read(command: &str) -> impl Iterator<Item = &str> {
+    command.split('$').enumerate().flat_map(|(index, part)| {
         let follows_dollar = index > 0;
         let rest = if follows_dollar { part.trim_start_matches('{').trim_start_matches(is_name_letter) } else { part };
         rest.split(|letter| !is_name_letter(letter))

@@ -149,6 +149,7 @@ fn a_wrapper_that_only_prepares_the_environment_leaves_no_doubt() {
         ("/wrapper", "ulimit -n 65536 || true\nexport TZ=UTC\nexec nice -n -5 etcd", "a"),
         ("/wrapper", "if [ ! -d /run/a ]; then\n  mkdir /run/a\nfi\ncd /srv || exit 1\nexec etcd --name=b", "b"),
         ("/wrapper", "exec etcd $ARGS", "b"),
+        ("/wrapper", "etcd --version >/dev/null || exit 1\necho \"ETCD_NAME=${ETCD_NAME}\"\nexec etcd", "a"),
         ("/wrapper", "exec env -u http_proxy TZ=UTC etcd", "a"),
         ("/wrapper", "exec > >(logger -t etcd) 2>&1\netcd --version\nexec etcd", "a"),
         ("/wrapper", "unset HTTP_PROXY https_proxy 2>/dev/null\nexec etcd \"$@\"", "a"),
@@ -178,7 +179,9 @@ fn a_script_with_one_literal_start_leaves_no_doubt_unless_it_names_an_essential_
         ("for name in http_proxy https_proxy; do unset $name; done", ""),
         ("unset $(env | grep -i _proxy | cut -d= -f1)", ""),
         ("unset ${!ETCDCTL_@}", ""),
-        ("ETCD_LOG_LEVEL=warn", ""),
+        ("ETCD_LOG_LEVEL=warn # ETCD_DATA_DIR comes from the unit", ""),
+        ("[ -d \"$ETCD_DATA_DIR\" ] || { echo \"ETCD_DATA_DIR is missing\" >&2; exit 1; }", ""),
+        ("etcd --version | head -n1\nfor name in A B; do unset $name; done", ""),
         ("ETCD_BIN=/usr/bin/etcd\n$ETCD_BIN --version", ""),
         ("if [ -d \"${ETCD_DATA_DIR}/member\" ]; then unset ETCD_INITIAL_CLUSTER_STATE; fi", ""),
         ("unset ${!ETCD_@}", "--data-dir /data"),
@@ -186,6 +189,36 @@ fn a_script_with_one_literal_start_leaves_no_doubt_unless_it_names_an_essential_
         let member = wrapped("/wrapper", &format!("{lines}\nexec etcd --name=b {flags}"));
         assert_eq!((member.flag("name"), &member.doubts[..]), ("b", &[][..]), "{lines}");
     }
+}
+
+/// The member of a unit that starts `command`. `/etcd` is a script with these lines.
+fn behind_script_named_etcd(command: &str, lines: &str) -> Local {
+    let unit = format!("Environment=ETCD_DATA_DIR=/data\nExecStart={command}");
+    members(&[("etc/systemd/system/etcd.service", &unit), ("etcd", &format!("#!/bin/sh\n{lines}\n"))]).remove(0)
+}
+
+#[test]
+fn a_script_named_etcd_that_passes_its_arguments_on_leaves_no_doubt() {
+    for (lines, is_certain) in [
+        ("ETCD_BIN=/opt/etcd\nexec \"$ETCD_BIN\" \"$@\"", true),
+        ("for name in A B; do unset $name; done\nexec /opt/etcd \"$@\"", true),
+        ("docker run --name=c \\\n  -v /data:/data:rw \\\n  image /bin/etcd \\\n  \"$@\"", true),
+        ("docker run -v /data:/data2 -v /other:/data image /bin/etcd \"$@\"", false),
+        ("exec \"$ETCD_BIN\" --data-dir \"$OTHER\" \"$@\"", false),
+        ("ETCD_DATA_DIR=/other\nexec \"$ETCD_BIN\" \"$@\"", false),
+        ("set -- --name=c\nexec /opt/etcd \"$@\"", false),
+    ] {
+        let member = behind_script_named_etcd("/etcd --name=b", lines);
+        assert_eq!((member.flag("name"), member.doubts.is_empty()), ("b", is_certain), "{lines}");
+    }
+}
+
+#[test]
+fn a_script_that_a_wrapper_starts_is_read_too() {
+    let outer = "/bin/sh -c 'export TZ=UTC; exec /etcd'";
+    let member = behind_script_named_etcd(outer, "export ETCD_NAME=b\nexec /opt/etcd \"$@\"");
+    assert_eq!((member.flag("name"), &member.doubts[..]), ("b", &[][..]));
+    assert!(!behind_script_named_etcd(outer, ". /more\nexec /opt/etcd \"$@\"").doubts.is_empty());
 }
 
 #[test]

@@ -210,6 +210,20 @@ impl Host {
         }
     }
 
+    /// The program that a wrapper starts may itself be a script that is named like a member.
+    fn resolve_inner_script(&self, service: &mut Service) {
+        let start = &mut service.start;
+        let Some(program) = start.arguments.first().filter(|it| it.starts_with('/')).map(|it| self.path(it)) else {
+            return;
+        };
+        let Some(text) = small_script(&program) else { return };
+        if !follow_wrapper(start, &program)
+            && (script::has_shell_setup(&text) || script::may_change_essential_setting(&text, start))
+        {
+            service.doubts.push(format!("{program} may give the member other settings"));
+        }
+    }
+
     /// Finds the real command behind `sh -c` and a script's `exec`, and expands the variables that are known.
     fn resolve_command(&self, service: &mut Service) {
         let start = &mut service.start;
@@ -217,14 +231,14 @@ impl Host {
         *first = first.trim_start_matches(['-', '+', '!', ':']).to_owned();
         service.unit.program = self.path(first);
         if follow_wrapper(start, &service.unit.program) {
-            return;
+            return self.resolve_inner_script(service);
         }
         let file = small_script(&service.unit.program).unwrap_or_default();
         let (inner, text) = match &start.arguments[..] {
             [shell, option, line] if shell.ends_with("sh") && option == "-c" => (Some(words(line)), line.clone()),
             _ => (script::starts(&file).pop().inspect(|_| start.file.clone_from(&service.unit.program)), file.clone()),
         };
-        let is_unread = inner.is_none() && !text.is_empty();
+        let is_unread = inner.is_none() && !text.is_empty() && !script::passes_arguments_on(&text, start);
         let has_setup = is_unread || script::has_shell_setup(&text) || script::starts(&text).len() > 1;
         let command = inner.unwrap_or_else(|| start.arguments.clone());
         let is_prefix = |word: &&String| word.contains('=') || ["exec", "env"].contains(&file_name(word));
@@ -303,7 +317,7 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
     let (Some(wrapper), file) = (wrapper, file.to_owned()) else { return false };
     wrapper.unset.iter().for_each(|name| start.unset(name));
     start.variables.extend(Variable::all(wrapper.variables, &file));
-    (start.arguments, start.working_dir) = (wrapper.command, wrapper.working_dir);
+    (start.arguments, start.working_dir) = (wrapper.command, wrapper.working_dir.or(start.working_dir.take()));
     if wrapper.has_own_flags {
         start.file = file;
     }

@@ -118,7 +118,7 @@ impl Wrapper {
                 let is_plain = program.chars().all(|it| it.is_alphanumeric() || "/._-[:".contains(it));
                 let is_known = program != "cd" && !NOT_UNDERSTOOD.contains(&program);
                 // `${NAME:=value}` assigns in any command.
-                let assigns = rest.iter().any(|word| word.contains("${") && word.contains('='));
+                let assigns = rest.iter().any(|word| word.split_once("${").is_some_and(|(_, rest)| rest.contains('=')));
                 (is_plain && is_known && !assigns && member_arguments(command).is_none()).then_some(())
             }
         }
