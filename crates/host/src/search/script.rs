@@ -52,9 +52,10 @@ pub fn may_change_essential_setting(script: &str, start: &Start) -> bool {
     let lines = code(script).map(|line| line.split_once(" #").map_or(line, |(before_comment, _)| before_comment));
     let commands = lines.flat_map(|line| line.split([';', '&', '|'])).filter(|command| !only_prints(command));
     let names: Vec<&str> = commands.flat_map(names_not_read).collect();
-    // Such as `unset ${!ETCD_@}`.
+    // Such as `unset ${!ETCD_@}` or `unset $(env | grep ^ETCD)`, but not a variable of the script that is named `ETCD`.
     let is_prefix_of = |name: &str, variable: &str| {
-        name.ends_with('_') && variable.starts_with(name) && start.variable(variable).is_some()
+        let is_pattern = name.ends_with('_') || name == "ETCD" && names.contains(&"unset") && !script.contains("ETCD=");
+        is_pattern && variable.starts_with(name) && start.variable(variable).is_some()
     };
     let is_named = |variable: &str| names.iter().any(|name| *name == variable || is_prefix_of(name, variable));
     // A configuration file replaces all variables.

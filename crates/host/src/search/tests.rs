@@ -179,6 +179,7 @@ fn a_script_with_one_literal_start_leaves_no_doubt_unless_it_names_an_essential_
         ("for name in http_proxy https_proxy; do unset $name; done", ""),
         ("unset $(env | grep -i _proxy | cut -d= -f1)", ""),
         ("unset ${!ETCDCTL_@}", ""),
+        ("ETCD=/usr/bin/etcd\nfor name in A B; do unset $name; done", ""),
         ("ETCD_LOG_LEVEL=warn # ETCD_DATA_DIR comes from the unit", ""),
         ("[ -d \"$ETCD_DATA_DIR\" ] || { echo \"ETCD_DATA_DIR is missing\" >&2; exit 1; }", ""),
         ("etcd --version | head -n1\nfor name in A B; do unset $name; done", ""),
@@ -219,6 +220,8 @@ fn a_script_that_a_wrapper_starts_is_read_too() {
     let member = behind_script_named_etcd(outer, "export ETCD_NAME=b\nexec /opt/etcd \"$@\"");
     assert_eq!((member.flag("name"), &member.doubts[..]), ("b", &[][..]));
     assert!(!behind_script_named_etcd(outer, ". /more\nexec /opt/etcd \"$@\"").doubts.is_empty());
+    assert!(!behind_script_named_etcd(outer, "exec /opt/etcd --data-dir \"/$(hostname)\" \"$@\"").doubts.is_empty());
+    assert!(behind_script_named_etcd(outer, "BIN=/opt/etcd\nexec \"$BIN\" \"$@\"").doubts.is_empty());
 }
 
 #[test]
@@ -266,6 +269,8 @@ fn a_wrapper_that_may_change_a_setting_has_a_doubt() {
         "test -e /new && unset ETCD_DATA_DIR\nexec etcd --name=b",
         "test -e /new && unset HTTP_PROXY \\\n  ETCD_DATA_DIR\nexec etcd --name=b",
         "unset ${!ETCD_@}\nexec etcd --name=b",
+        "unset ${!ETCD@}\nexec etcd --name=b",
+        "unset $(env | grep ^ETCD | cut -d= -f1)\nexec etcd --name=b",
         "for name in TZ ETCD_DATA_DIR; do unset $name; done\nexec etcd --name=b",
         "set -a\nETCD_WAL_DIR=/other\nexec etcd --name=b",
         "exec >/log etcd --name=c\nexec etcd",

@@ -25,6 +25,8 @@ const UNIT_DIRS: [&str; 6] = [
 ];
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
+/// Of wrappers that start one another, so many are followed.
+const MAX_WRAPPERS: usize = 2;
 
 #[derive(Default)]
 pub struct Service {
@@ -210,50 +212,24 @@ impl Host {
         }
     }
 
-    /// The program that a wrapper starts may itself be a script that is named like a member.
-    fn resolve_inner_script(&self, service: &mut Service) {
-        let start = &mut service.start;
-        let Some(program) = start.arguments.first().filter(|it| it.starts_with('/')).map(|it| self.path(it)) else {
-            return;
-        };
-        let Some(text) = small_script(&program) else { return };
-        if !follow_wrapper(start, &program)
-            && (script::has_shell_setup(&text) || script::may_change_essential_setting(&text, start))
-        {
-            service.doubts.push(format!("{program} may give the member other settings"));
-        }
-    }
-
     /// Finds the real command behind `sh -c` and a script's `exec`, and expands the variables that are known.
     fn resolve_command(&self, service: &mut Service) {
         let start = &mut service.start;
         let Some(first) = start.arguments.first_mut() else { return };
         *first = first.trim_start_matches(['-', '+', '!', ':']).to_owned();
         service.unit.program = self.path(first);
-        if follow_wrapper(start, &service.unit.program) {
-            return self.resolve_inner_script(service);
+        let mut program = service.unit.program.clone();
+        for _ in 0..MAX_WRAPPERS {
+            if !follow_wrapper(start, &program) {
+                break;
+            }
+            // What a wrapper starts may itself be a script that is named like a member.
+            let inner = start.arguments.first().filter(|it| it.starts_with('/')).map(|it| self.path(it));
+            let Some(inner) = inner.filter(|path| small_script(path).is_some()) else { return };
+            program = inner;
         }
-        let file = small_script(&service.unit.program).unwrap_or_default();
-        let (inner, text) = match &start.arguments[..] {
-            [shell, option, line] if shell.ends_with("sh") && option == "-c" => (Some(words(line)), line.clone()),
-            _ => (script::starts(&file).pop().inspect(|_| start.file.clone_from(&service.unit.program)), file.clone()),
-        };
-        let is_unread = inner.is_none() && !text.is_empty() && !script::passes_arguments_on(&text, start);
-        let has_setup = is_unread || script::has_shell_setup(&text) || script::starts(&text).len() > 1;
-        let command = inner.unwrap_or_else(|| start.arguments.clone());
-        let is_prefix = |word: &&String| word.contains('=') || ["exec", "env"].contains(&file_name(word));
-        let (prefix, command) = command.split_at(command.iter().take_while(is_prefix).count());
-        let arguments = expand_all(command, start);
-        let prefix: Vec<String> = prefix.iter().flat_map(|word| expand(word, start)).collect();
-        start.variables.extend(Variable::all(assignments(&prefix), &start.file));
-        // A program such as `ionice` passes its last arguments on.
-        let shows_member = (0..arguments.len()).any(|at| member_arguments(&arguments[at..]).is_some());
-        let is_computed = prefix.iter().any(|word| word.starts_with("ETCD_") && word.contains('$'));
-        start.arguments = arguments;
-        // The assignments in the prefix are known, so they are not searched.
-        let is_changed = [file, command.join(" ")].iter().any(|code| script::may_change_essential_setting(code, start));
-        if has_setup || is_computed || is_changed || !shows_member {
-            service.doubts.push(format!("{} may give the member other settings", service.unit.program));
+        if !take_literal_command(start, &program) {
+            service.doubts.push(format!("{program} may give the member other settings"));
         }
     }
 }
@@ -322,6 +298,31 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
         start.file = file;
     }
     true
+}
+
+/// Replaces a start that is no [`Wrapper`] by the member's command as it is written. Returns whether the member's settings
+/// are then certain. `program`: the path of the start's first word.
+fn take_literal_command(start: &mut Start, program: &str) -> bool {
+    let file = small_script(program).unwrap_or_default();
+    let (inner, text) = match &start.arguments[..] {
+        [shell, option, line] if shell.ends_with("sh") && option == "-c" => (Some(words(line)), line.clone()),
+        _ => (script::starts(&file).pop().inspect(|_| program.clone_into(&mut start.file)), file.clone()),
+    };
+    let is_unread = inner.is_none() && !text.is_empty() && !script::passes_arguments_on(&text, start);
+    let has_setup = is_unread || script::has_shell_setup(&text) || script::starts(&text).len() > 1;
+    let command = inner.unwrap_or_else(|| start.arguments.clone());
+    let is_prefix = |word: &&String| word.contains('=') || ["exec", "env"].contains(&file_name(word));
+    let (prefix, command) = command.split_at(command.iter().take_while(is_prefix).count());
+    let arguments = expand_all(command, start);
+    let prefix: Vec<String> = prefix.iter().flat_map(|word| expand(word, start)).collect();
+    start.variables.extend(Variable::all(assignments(&prefix), &start.file));
+    // A program such as `ionice` passes its last arguments on.
+    let shows_member = (0..arguments.len()).any(|at| member_arguments(&arguments[at..]).is_some());
+    let is_computed = prefix.iter().any(|word| word.starts_with("ETCD_") && word.contains('$'));
+    start.arguments = arguments;
+    // The assignments in the prefix are known, so they are not searched.
+    let is_changed = [file, command.join(" ")].iter().any(|code| script::may_change_essential_setting(code, start));
+    shows_member && !(has_setup || is_computed || is_changed)
 }
 
 /// Whether a word is a member's flag whose value is the next word.
