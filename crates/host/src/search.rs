@@ -3,6 +3,7 @@
 //!
 //! Flags and variables are not validated: a wrong one may be the fault that doctor is asked to find.
 
+mod command;
 mod connection;
 mod environment;
 mod others;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use dolmen_flags::SettingsError;
-use dolmen_flags::file;
 use dolmen_flags::old::{Replacement, find_old};
+use dolmen_flags::{FlagKind, SettingsError, file};
 
 use super::Host;
 use crate::Local;
@@ -71,7 +70,7 @@ impl Start {
     /// The member's settings, with paths as the member itself sees them.
     pub fn settings(&self) -> Settings {
         let mut settings = self.with_prefix("ETCD_");
-        settings.extend(of_arguments(&self.arguments).filter(|(_, value)| !value.contains('$')));
+        settings.extend(of_arguments(&self.arguments).filter(|(_, value)| !value.contains(['$', '`'])));
         settings
     }
 
@@ -183,6 +182,12 @@ pub fn of_config_file(path: &str) -> Result<Settings, SettingsError> {
     let values = file::parse(&file::text(path)?).map_err(|why| format!("{path}: {why}"))?;
     let changed = dolmen_flags::all().filter(|flag| values.text(flag.name) != flag.default);
     Ok(changed.map(|flag| (flag.name.to_owned(), values.text(flag.name).to_owned())).collect())
+}
+
+/// Whether a word is a member's flag whose value is the next word.
+pub fn needs_value(word: &str) -> bool {
+    let name = word.trim_start_matches('-');
+    word.starts_with('-') && dolmen_flags::find(name).is_some_and(|flag| flag.kind != FlagKind::Bool)
 }
 
 pub fn of_arguments(words: &[String]) -> impl Iterator<Item = (String, String)> {

@@ -33,6 +33,7 @@ fn a_member_is_found_however_its_unit_starts_it() {
         &[(UNIT, "EnvironmentFile=/etc/%p.env\nExecStart=/opt/etcd"), ("etc/store.env", "ETCD_NAME='a'")],
         &[(UNIT, "Environment=\"ARGS=--name a\"\nExecStart=/usr/bin/dolmen serve $ARGS $UNSET")],
         &[(UNIT, "Environment=N=a\nExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) etcd --name=\\\"${N}\\\"\"")],
+        &[(UNIT, "Environment=\"ARGS=--name a\"\nExecStart=/bin/sh -c 'mkdir -p /run/a && exec etcd ${ARGS}'")],
         &[(UNIT, "ExecStart=/opt/etcd --name b --config-file /etc/e.yml"), ("etc/e.yml", "name: a")],
         &[(UNIT, "ExecStart=/opt/run"), ("opt/run", "#!/bin/sh\nexec etcd \\\n --name=a")],
         &[
@@ -52,6 +53,14 @@ fn shadows_and_proxies_are_no_members() {
     assert!(members(&[("etc/kubernetes/manifests/shadow.yaml", pod)]).is_empty());
     for command in ["dolmen shadow", "etcd grpc-proxy start", "etcdctl snapshot save a"] {
         assert!(members(&[(UNIT, &format!("ExecStart={command}"))]).is_empty(), "{command}");
+    }
+}
+
+#[test]
+fn a_job_that_names_a_folder_etcd_is_no_member() {
+    for line in ["OLD=$(find /backup/etcd -mtime +7) && rm $OLD", "OLD=`find /backup/etcd -mtime +7 | sort`"] {
+        assert!(members(&[(UNIT, &format!("ExecStart=/bin/sh -c '{line}'"))]).is_empty(), "{line}");
+        assert!(members(&[(UNIT, "ExecStart=/job"), ("job", &format!("#!/bin/sh\n{line}\n"))]).is_empty(), "{line}");
     }
 }
 
@@ -192,6 +201,117 @@ fn a_script_with_one_literal_start_leaves_no_doubt_unless_it_names_an_essential_
     }
 }
 
+#[test]
+fn a_script_with_several_starts_leaves_no_doubt_if_they_agree_on_the_essential_settings() {
+    for (other, is_certain) in [
+        ("if [ -e /new ]; then\nexec etcd --name=b --initial-cluster-state new\nfi", true),
+        ("[ -x /opt/etcd ] && exec /opt/etcd --name b", true),
+        ("# if [ -e /new ]; then exec etcd --name=c; fi\nsleep 1 &", true),
+        ("PID=$(pgrep etcd || true)\nN=`ls /var/lib/etcd | wc -l`\nHERE=\"$(cd /opt && pwd)\"", true),
+        ("exec 9>/lock\nsleep 1 &\necho 'ready; etcd starts'", true),
+        ("if [ -e /new ]; then exec etcd --name=c; fi", false),
+        ("if [ -e /new ]; then\nexec etcd --name=b --data-dir \"$OTHER\"\nfi", false),
+        ("if [ -e /new ]; then\nexec etcd --name=b $MORE\nfi", false),
+        ("case $(hostname) in\n  c) etcd --name=c; exit ;;\nesac", false),
+        ("[ -e /new ] && exec \"$BIN\" --name=c", false),
+        ("[ -e /new ] && exec /join --name=b", false),
+    ] {
+        let member = wrapped("/wrapper", &format!("{other}\nexec etcd --name=b"));
+        assert_eq!((member.flag("name"), member.doubts.is_empty()), ("b", is_certain), "{other}");
+    }
+    for (other, is_certain) in [("exec /new/etcd \"$@\"", true), ("exec /new/etcd --data-dir $OTHER \"$@\"", false)] {
+        let member = behind_script_named_etcd("/etcd", &format!("test -x /new/etcd && {other}\nexec /opt/etcd \"$@\""));
+        assert_eq!(member.doubts.is_empty(), is_certain, "{other}");
+    }
+}
+
+#[test]
+fn a_literal_start_ends_with_its_command() {
+    for (command, lines) in [
+        ("/wrapper", "while true; do\n  etcd --name=b; sleep 1\ndone"),
+        ("/wrapper", "etcd --cors='a&b' --name=b& wait"),
+        ("/wrapper", "sleep 1 &\nexec etcd --name=b # --name=c"),
+        ("/bin/sh -c 'etcd --name=b; logger --name=c'", ""),
+        ("/bin/sh -c 'IP=$(hostname -i); exec etcd --cors $IP --name=b'", ""),
+        ("/bin/sh -c 'sleep 1 & exec etcd $$ARGS'", ""),
+        ("/bin/bash -ec 'exec etcd --name b --wal-dir /wal/etcd'", ""),
+        ("/bin/sh -c 'sleep 1; ETCD_NAME=b etcd --cors $(hostname | cut -d. -f1) 2>&1 | logger -t etcd'", ""),
+    ] {
+        let member = wrapped(command, lines);
+        assert_eq!((member.flag("name"), &member.doubts[..]), ("b", &[][..]), "{command}: {lines}");
+    }
+}
+
+#[test]
+fn arguments_that_a_shell_computes_are_not_taken_literally() {
+    for (command, lines) in [
+        ("/wrapper", "exec etcd --data-dir /data/`hostname`"),
+        ("/wrapper", "exec etcd --data-dir ~/data"),
+        ("/wrapper", "eval \"$(settings)\"\nexec etcd --name=b"),
+        ("/wrapper", "sleep 1 &\nETCD_DISCOVERY_SRV=example.com exec etcd --name=b"),
+        ("/bin/bash -e -c 'exec etcd --wal-dir /wal/etcd'", ""),
+        ("/wrapper", "(cd /srv; etcd --name=b; exit)"),
+        ("/bin/sh -c 'MORE=--data-dir=/other; exec etcd $MORE'", ""),
+        ("/bin/sh -c 'exec etcd $(cat /more)'", ""),
+    ] {
+        assert!(!wrapped(command, lines).doubts.is_empty(), "{command}: {lines}");
+    }
+    assert_eq!(wrapped("/bin/sh -c 'exec etcd --wal-dir /`hostname`'", "").unresolved, ["wal-dir"]);
+}
+
+#[test]
+fn a_container_has_a_doubt_unless_it_gets_the_variables_and_the_data_directory_of_its_unit() {
+    for (options, is_certain) in [
+        ("--env-file=/etc/etcd.env -v /data/a:/data/a:rw", true),
+        ("-e ETCD_NAME --env ETCD_DATA_DIR --volume=/data:/data", true),
+        ("--name etcd --env-file=/etc/etcd.env --mount type=bind,source=/data,target=/data", true),
+        ("--name=store --env-file=/etc/etcd.env -v ${ETCD_DATA_DIR}:${ETCD_DATA_DIR}", true),
+        ("--env-file /etc/etcd.env -v /srv/etcd:/data", false),
+        ("--env-file=/etc/etcd.env --env-file=/more -v /data:/data", false),
+        ("-e ETCD_DATA_DIR -v /data:/data", false),
+        ("-e ETCD_NAME=b -e ETCD_DATA_DIR -v /data:/data", false),
+    ] {
+        let container = format!("/usr/bin/docker run {options} image /bin/etcd");
+        let script = format!("#!/bin/sh\n{container} \\\n  \"$@\"\n");
+        for command in ["/etcd", &container] {
+            let unit = format!("EnvironmentFile=-/etc/etcd.env\nExecStart={command}");
+            let settings = ("etc/etcd.env", "ETCD_NAME=a\nETCD_DATA_DIR=/data/a");
+            let found = members(&[("etc/systemd/system/etcd.service", &unit), settings, ("etcd", &script)]);
+            assert_eq!(found[0].doubts.is_empty(), is_certain, "{command}: {options}");
+            assert_eq!(found[0].flag("name"), "a", "{command}: {options}");
+        }
+    }
+}
+
+#[test]
+fn a_script_is_read_however_the_previous_one_names_it() {
+    const INNER: &str = "#!/bin/sh\nexec /real/etcd --name=b \"$@\"\n";
+    for (command, lines, inner, is_certain) in [
+        ("/etcd", "exec etcd", "usr/local/bin/etcd", true),
+        ("/etcd", "cd /opt\nexec ./etcd", "opt/etcd", true),
+        ("/etcd", "export PATH=/opt:$PATH\nexec etcd", "opt/etcd", true),
+        ("/etcd", "sleep 1 &\nexec etcd --log-level=warn", "usr/bin/etcd", true),
+        ("/etcd", "exec /opt/run.sh \"$@\"", "opt/run.sh", true),
+        ("/bin/sh -c 'exec etcd'", "", "usr/bin/etcd", true),
+        ("etcd", "", "usr/bin/etcd", true),
+        ("/etcd", "exec \"$(dirname \"$0\")/run.sh\" \"$@\"", "run.sh", false),
+        ("/etcd", "exec /etcd", "unused", false),
+        ("/usr/bin/ionice -c2 /opt/etcd", "", "opt/etcd", false),
+    ] {
+        let (unit, script) =
+            (format!("EnvironmentFile=/etc/etcd.env\nExecStart={command}"), format!("#!/bin/sh\n{lines}\n"));
+        let files = [
+            ("etc/systemd/system/etcd.service", &*unit),
+            ("etc/etcd.env", "ETCD_DATA_DIR=/data"),
+            ("etcd", &script),
+            (inner, INNER),
+        ];
+        let member = members(&files).remove(0);
+        assert_eq!(member.doubts.is_empty(), is_certain, "{command}: {lines}");
+        assert!(!is_certain || member.flag("name") == "b", "{command}: {lines}");
+    }
+}
+
 /// The member of a unit that starts `command`. `/etcd` is a script with these lines.
 fn behind_script_named_etcd(command: &str, lines: &str) -> Local {
     let unit = format!("Environment=ETCD_DATA_DIR=/data\nExecStart={command}");
@@ -203,8 +323,9 @@ fn a_script_named_etcd_that_passes_its_arguments_on_leaves_no_doubt() {
     for (lines, is_certain) in [
         ("ETCD_BIN=/opt/etcd\nexec \"$ETCD_BIN\" \"$@\"", true),
         ("for name in A B; do unset $name; done\nexec /opt/etcd \"$@\"", true),
-        ("docker run --name=c \\\n  -v /data:/data:rw \\\n  image /bin/etcd \\\n  \"$@\"", true),
+        ("docker run --name=c -e ETCD_DATA_DIR \\\n  -v /data:/data:rw \\\n  image /bin/etcd \\\n  \"$@\"", true),
         ("docker run -v /data:/data2 -v /other:/data image /bin/etcd \"$@\"", false),
+        ("docker run -e ETCD_DATA_DIR -v /data:/data image /bin/etcd --wal-dir /data/etcd \"$@\"", false),
         ("exec \"$ETCD_BIN\" --data-dir \"$OTHER\" \"$@\"", false),
         ("ETCD_DATA_DIR=/other\nexec \"$ETCD_BIN\" \"$@\"", false),
         ("set -- --name=c\nexec /opt/etcd \"$@\"", false),
@@ -282,7 +403,7 @@ fn a_wrapper_that_may_change_a_setting_has_a_doubt() {
         assert!(!wrapped("/wrapper", lines).doubts.is_empty(), "{lines}");
     }
     let line = "/bin/sh -c 'unset HTTP_PROXY; ETCD_DATA_DIR=/other exec etcd $UNKNOWN'";
-    assert!(!wrapped(line, "").doubts.is_empty());
+    assert!(wrapped(line, "").flag("data-dir").ends_with("/other"));
     let unit = ("etc/systemd/system/etcd.service", "ExecStart=/etcd --name=b");
     assert!(!members(&[unit, ("etcd", "#!/bin/sh\n. /more\nexec /opt/etcd \"$@\"\n")])[0].doubts.is_empty());
 }

@@ -4,13 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dolmen_flags::{FlagKind, file};
+use dolmen_flags::file;
 
 use super::environment::EnvironmentFile;
 use super::settings::{Start, Variable};
-use super::wrapper::Wrapper;
-use super::{Host, is_trusted, script};
-use crate::processes::member_arguments;
+use super::{Host, is_trusted};
 use crate::setup::CREDENTIALS;
 use crate::{Mistake, Unit, UnitState};
 
@@ -24,9 +22,6 @@ const UNIT_DIRS: [&str; 6] = [
     "/lib/systemd/system",
 ];
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
-const MAX_SCRIPT_BYTES: u64 = 64 << 10;
-/// Of wrappers that start one another, so many are followed.
-const MAX_WRAPPERS: usize = 2;
 
 #[derive(Default)]
 pub struct Service {
@@ -211,27 +206,6 @@ impl Host {
             }
         }
     }
-
-    /// Finds the real command behind `sh -c` and a script's `exec`, and expands the variables that are known.
-    fn resolve_command(&self, service: &mut Service) {
-        let start = &mut service.start;
-        let Some(first) = start.arguments.first_mut() else { return };
-        *first = first.trim_start_matches(['-', '+', '!', ':']).to_owned();
-        service.unit.program = self.path(first);
-        let mut program = service.unit.program.clone();
-        for _ in 0..MAX_WRAPPERS {
-            if !follow_wrapper(start, &program) {
-                break;
-            }
-            // What a wrapper starts may itself be a script that is named like a member.
-            let inner = start.arguments.first().filter(|it| it.starts_with('/')).map(|it| self.path(it));
-            let Some(inner) = inner.filter(|path| small_script(path).is_some()) else { return };
-            program = inner;
-        }
-        if !take_literal_command(start, &program) {
-            service.doubts.push(format!("{program} may give the member other settings"));
-        }
-    }
 }
 
 impl Service {
@@ -271,87 +245,6 @@ pub fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// The text of a program, if it is a small script.
-fn small_script(path: &str) -> Option<String> {
-    std::fs::metadata(path).ok().filter(|file| file.is_file() && file.len() < MAX_SCRIPT_BYTES && is_trusted(path))?;
-    file::text(path).ok().filter(|text| text.starts_with("#!"))
-}
-
-/// Replaces the start of a [`Wrapper`] by that of its member. Returns whether there is one. `program`: the path of the
-/// start's first word.
-fn follow_wrapper(start: &mut Start, program: &str) -> bool {
-    let (wrapper, file) = match &start.arguments[..] {
-        [shell, option, line] if shell.ends_with("sh") && option == "-c" => {
-            (Wrapper::parse(line, &[], start), &*start.file)
-        }
-        [_, arguments @ ..] => {
-            let arguments = expand_all(arguments, start);
-            (small_script(program).and_then(|script| Wrapper::parse(&script, &arguments, start)), program)
-        }
-        [] => return false,
-    };
-    let (Some(wrapper), file) = (wrapper, file.to_owned()) else { return false };
-    wrapper.unset.iter().for_each(|name| start.unset(name));
-    start.variables.extend(Variable::all(wrapper.variables, &file));
-    (start.arguments, start.working_dir) = (wrapper.command, wrapper.working_dir.or(start.working_dir.take()));
-    if wrapper.has_own_flags {
-        start.file = file;
-    }
-    true
-}
-
-/// Replaces a start that is no [`Wrapper`] by the member's command as it is written. Returns whether the member's settings
-/// are then certain. `program`: the path of the start's first word.
-fn take_literal_command(start: &mut Start, program: &str) -> bool {
-    let file = small_script(program).unwrap_or_default();
-    let (inner, text) = match &start.arguments[..] {
-        [shell, option, line] if shell.ends_with("sh") && option == "-c" => (Some(words(line)), line.clone()),
-        _ => (script::starts(&file).pop().inspect(|_| program.clone_into(&mut start.file)), file.clone()),
-    };
-    let is_unread = inner.is_none() && !text.is_empty() && !script::passes_arguments_on(&text, start);
-    let has_setup = is_unread || script::has_shell_setup(&text) || script::starts(&text).len() > 1;
-    let command = inner.unwrap_or_else(|| start.arguments.clone());
-    let is_prefix = |word: &&String| word.contains('=') || ["exec", "env"].contains(&file_name(word));
-    let (prefix, command) = command.split_at(command.iter().take_while(is_prefix).count());
-    let arguments = expand_all(command, start);
-    let prefix: Vec<String> = prefix.iter().flat_map(|word| expand(word, start)).collect();
-    start.variables.extend(Variable::all(assignments(&prefix), &start.file));
-    // A program such as `ionice` passes its last arguments on.
-    let shows_member = (0..arguments.len()).any(|at| member_arguments(&arguments[at..]).is_some());
-    let is_computed = prefix.iter().any(|word| word.starts_with("ETCD_") && word.contains('$'));
-    start.arguments = arguments;
-    // The assignments in the prefix are known, so they are not searched.
-    let is_changed = [file, command.join(" ")].iter().any(|code| script::may_change_essential_setting(code, start));
-    shows_member && !(has_setup || is_computed || is_changed)
-}
-
-/// Whether a word is a member's flag whose value is the next word.
-fn needs_value(word: &str) -> bool {
-    let name = word.trim_start_matches('-');
-    word.starts_with('-') && dolmen_flags::find(name).is_some_and(|flag| flag.kind != FlagKind::Bool)
-}
-
-/// The words of a command, with the variables that are known.
-fn expand_all(command: &[String], start: &Start) -> Vec<String> {
-    let mut arguments: Vec<String> = Vec::new();
-    for word in command {
-        let expanded = expand(word, start);
-        // A flag's value may be a variable that only systemd sets, such as STATE_DIRECTORY.
-        let is_unknown_value = expanded.is_empty() && arguments.last().is_some_and(|flag| needs_value(flag));
-        arguments.extend(if is_unknown_value { vec![word.clone()] } else { expanded });
-    }
-    arguments
-}
-
-/// `$NAME` as a word gives any number of words, and `${NAME}` a part of one.
-fn expand(word: &str, start: &Start) -> Vec<String> {
-    if let Some(name) = word.strip_prefix('$').filter(|name| !name.starts_with(['{', '('])) {
-        return words(start.variable(name).unwrap_or_default());
-    }
-    let replace = |word: String, it: &Variable| word.replace(&format!("${{{}}}", it.name), &it.value);
-    vec![start.variables.iter().rev().fold(word.to_owned(), replace)]
-}
-
 /// Splits at white space outside quotes.
 pub fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
@@ -383,6 +276,6 @@ fn directives(text: &str) -> Vec<(String, String)> {
 }
 
 /// The words of the form `NAME=VALUE`.
-fn assignments(words: &[String]) -> impl Iterator<Item = (String, String)> {
+pub fn assignments(words: &[String]) -> impl Iterator<Item = (String, String)> {
     words.iter().filter_map(|word| word.split_once('=')).map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
