@@ -14,8 +14,6 @@ use crate::processes::member_arguments;
 const MAX_SCRIPT_BYTES: u64 = 64 << 10;
 /// Of scripts that start one another, so many are followed.
 const MAX_SCRIPTS: usize = 4;
-/// Programs that run a command with other files than the machine's.
-const CHANGE_THE_ROOT: [&str; 5] = ["chroot", "ctr", "docker", "nerdctl", "podman"];
 /// The `PATH` that systemd gives to a service.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -151,7 +149,7 @@ fn take_member(start: &mut Start) -> Next {
     if arguments[first..].array_windows().any(|[previous, word]| is_computed(word) && !needs_value(previous)) {
         return Next::Unknown;
     }
-    let Some(runtime) = arguments[..first].iter().position(|word| CHANGE_THE_ROOT.contains(&file_name(word))) else {
+    let Some(runtime) = arguments[..first].iter().position(|word| changes_root(word)) else {
         return Next::Program(arguments[first].clone());
     };
     // The container and its image may be named like a member too.
@@ -161,6 +159,11 @@ fn take_member(start: &mut Start) -> Next {
     let is_certain = script::is_container_with_same_settings(arguments, start);
     start.arguments.drain(runtime + 1..at);
     if is_certain { Next::Container } else { Next::Unknown }
+}
+
+/// Whether a program runs a command with other files than the machine's.
+pub fn changes_root(program: &str) -> bool {
+    ["chroot", "ctr", "docker", "nerdctl", "podman"].contains(&file_name(program))
 }
 
 /// Whether these words are followed by a line for a shell, as `sh -c` and `bash -ec` are.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use dolmen_flags::file;
 
+use super::command::changes_root;
 use super::environment::EnvironmentFile;
 use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
@@ -54,6 +55,15 @@ impl Host {
 
     pub(super) fn is_enabled(&self, name: &str) -> bool {
         self.existing(&format!("{ENABLED}/{name}.service")).is_some()
+    }
+
+    /// An enabled service that is named like a member, and keeps a container running.
+    pub(super) fn enabled_container(&self) -> Option<String> {
+        let is_container = |service: Service| {
+            service.unit.directive("Type") != "oneshot" && service.start.arguments.iter().any(|it| changes_root(it))
+        };
+        let mut names = self.service_names().into_iter().filter(|it| is_named_like_a_member(it) && self.is_enabled(it));
+        names.find(|name| is_container(self.service(name)))
     }
 
     /// The unit and its drop-ins, in the order in which they apply.
