@@ -57,10 +57,12 @@ impl Host {
         self.existing(&format!("{ENABLED}/{name}.service")).is_some()
     }
 
-    /// An enabled service that is named like a member, and keeps a container running.
-    pub(super) fn enabled_container(&self) -> Option<String> {
+    /// An enabled service that is named like a member, keeps a container running, and does not read `settings_file`.
+    pub(super) fn container_without(&self, settings_file: &str) -> Option<String> {
         let is_container = |service: Service| {
-            service.unit.directive("Type") != "oneshot" && service.start.arguments.iter().any(|it| changes_root(it))
+            let reads_file = service.environment_files.iter().any(|file| file == settings_file);
+            let is_job = service.unit.directive("Type") == "oneshot";
+            !reads_file && !is_job && service.start.arguments.iter().any(|it| changes_root(it))
         };
         let mut names = self.service_names().into_iter().filter(|it| is_named_like_a_member(it) && self.is_enabled(it));
         names.find(|name| is_container(self.service(name)))

@@ -194,10 +194,15 @@ fn a_restore_does_not_take_the_settings_of_a_unit_that_a_container_has_replaced(
     machine.run(&restore).exits(2).names("etcd-member.service");
     assert!(!machine.folder.path().join("data").exists());
 
-    // A job, such as a backup, is no member.
-    machine.write("etc/systemd/system/etcd-member.service", &format!("Type=oneshot\n{container}"));
-    machine.run(&restore).ok();
-    assert!(machine.folder.path().join("data/member/snap/db").exists());
+    // A job, such as a backup, is no member. A container that has the same settings leaves no choice.
+    for directive in ["Type=oneshot", "EnvironmentFile=/etc/default/etcd"] {
+        let data = machine.folder.path().join("data");
+        let container = container.replace("/srv/etcd:/data", "/data:/data");
+        machine.write("etc/systemd/system/etcd-member.service", &format!("{directive}\n{container}"));
+        machine.run(&restore).ok().names(&format!("the data directory is {}\n", data.display()));
+        assert!(data.join("member/snap/db").exists());
+        std::fs::remove_dir_all(data).expect("a folder");
+    }
 }
 
 #[test]

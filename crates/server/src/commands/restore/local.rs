@@ -40,6 +40,7 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
     let call = call.with_flags(&flags)?;
     let call = call.with_flags(&[("initial-cluster", single_member(&call))])?;
     note(format!("Using the settings of {} from {}", escape::name(call.text("name")), member.source));
+    note(format!("  the data directory is {}", escape::line(call.text("data-dir"))));
     note(format!("  the new cluster's members are {}", escape::name(call.text("initial-cluster"))));
     note("  every member must be restored with this list; if another prints a different one, add --initial-cluster");
     Ok(call)
