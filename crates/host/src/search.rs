@@ -207,7 +207,7 @@ impl Host {
         self.resolve_paths(&mut member, &unit);
         // During a migration, Dolmen's unit is set up before it is enabled.
         if unit.name != "dolmen" && !self.is_enabled(&unit.name) {
-            member.replaced_by = self.container_without(source);
+            member.replaced_by = self.member_service_without(source);
         }
         if unit.name == "dolmen" && !member.unresolved.iter().any(|flag| flag == "data-dir") {
             member.flags.entry("data-dir".to_owned()).or_insert_with(|| self.path("/var/lib/dolmen"));

@@ -57,15 +57,14 @@ impl Host {
         self.existing(&format!("{ENABLED}/{name}.service")).is_some()
     }
 
-    /// An enabled service that is named like a member, keeps a container running, and does not read `settings_file`.
-    pub(super) fn container_without(&self, settings_file: &str) -> Option<String> {
-        let is_container = |service: Service| {
-            let reads_file = service.environment_files.iter().any(|file| file == settings_file);
-            let is_job = service.unit.directive("Type") == "oneshot";
-            !reads_file && !is_job && service.start.arguments.iter().any(|it| changes_root(it))
+    /// An enabled service that seems to run a member, and does not read `settings_file`.
+    pub(super) fn member_service_without(&self, settings_file: &str) -> Option<String> {
+        let is_other_member = |Service { unit, start, environment_files, .. }: Service| {
+            let has_signs = start.settings().contains_key("name") || start.arguments.iter().any(|it| changes_root(it));
+            has_signs && unit.directive("Type") != "oneshot" && !environment_files.iter().any(|it| it == settings_file)
         };
-        let mut names = self.service_names().into_iter().filter(|it| is_named_like_a_member(it) && self.is_enabled(it));
-        names.find(|name| is_container(self.service(name)))
+        let mut names = self.service_names().into_iter().filter(|it| it.contains("etcd") && self.is_enabled(it));
+        names.find(|name| is_other_member(self.service(name)))
     }
 
     /// The unit and its drop-ins, in the order in which they apply.

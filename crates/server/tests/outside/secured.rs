@@ -181,7 +181,7 @@ fn a_restore_takes_the_settings_of_the_local_member() {
 }
 
 #[test]
-fn a_restore_does_not_take_the_settings_of_a_unit_that_a_container_has_replaced() {
+fn a_restore_does_not_take_the_settings_of_a_unit_that_another_has_replaced() {
     let source = Machine::start(1, &[]);
     source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
     let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
@@ -189,10 +189,12 @@ fn a_restore_does_not_take_the_settings_of_a_unit_that_a_container_has_replaced(
     machine.write("lib/systemd/system/etcd.service", "EnvironmentFile=-/etc/default/etcd\nExecStart=/usr/bin/etcd");
     machine.write("etc/default/etcd", "ETCD_DATA_DIR=/data");
     let container = "ExecStart=/usr/bin/podman run --name etcd -v /srv/etcd:/data image";
-    machine.write("etc/systemd/system/etcd-member.service", container);
     machine.write("etc/systemd/system/multi-user.target.wants/etcd-member.service", "");
-    machine.run(&restore).exits(2).names("etcd-member.service");
-    assert!(!machine.folder.path().join("data").exists());
+    for unit in [container, "Environment=ETCD_NAME=m1\nExecStart=/opt/etcd-wrapper"] {
+        machine.write("etc/systemd/system/etcd-member.service", unit);
+        machine.run(&restore).exits(2).names("etcd-member.service");
+        assert!(!machine.folder.path().join("data").exists());
+    }
 
     // A job, such as a backup, is no member. A container that has the same settings leaves no choice.
     for directive in ["Type=oneshot", "EnvironmentFile=/etc/default/etcd"] {

@@ -26,7 +26,7 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
     };
     connect::require_certain(&member)?;
     if let Some(unit) = member.replaced_by.as_deref().map(escape::name) {
-        let problem = format!("no enabled unit uses {}, and {unit}.service runs a container", member.source);
+        let problem = format!("no enabled unit uses {}, and {unit}.service may run another member", member.source);
         return Err(Failure::new(2, format!("--local: cannot tell which is the member: {problem}"))
             .hint("give the member's settings as flags in place of --local, or enable its unit"));
     }
