@@ -21,6 +21,8 @@ pub const LAST_CLIENT_PORT: u16 = PORTS[6];
 const FIRST_GROUP: usize = 7000;
 const LEADER: usize = 1;
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// For so long, a member must be connected to count in a change of members.
+const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Site {
@@ -120,7 +122,7 @@ impl Site {
             self.cluster.wait_one(at)?;
         }
         [0, 2].into_iter().try_for_each(|at| self.wait_for_backup(at))?;
-        self.wait_for_peers(&[0, 1, 2])
+        self.wait_for_healthy_peers()
     }
 
     fn wait_for_backup(&self, at: usize) -> Result {
@@ -196,7 +198,14 @@ impl Site {
         self.cluster.remove_flag(0, "--backup-repo");
         self.cluster.spawn_one(0)?;
         self.wait_for_page(0, "/health", |page| page.contains("CORRUPT"))?;
-        self.wait_for_peers(&[0, 1, 2])
+        self.wait_for_healthy_peers()
+    }
+
+    /// Waits until all members count each other as healthy. Before that, they refuse to remove one.
+    fn wait_for_healthy_peers(&self) -> Result {
+        self.wait_for_peers(&[0, 1, 2])?;
+        std::thread::sleep(HEALTHY_AFTER);
+        Ok(())
     }
 
     /// Waits until these members are connected to each other, and to no other.
