@@ -66,6 +66,14 @@ fn top_page(database: &[u8]) -> usize {
     (2..database.len() / PAGE_SIZE).rfind(is_branch).unwrap()
 }
 
+/// Returns the number of the copy.
+fn copy_to_free_page(database: &mut Vec<u8>, number: usize) -> usize {
+    let free = database.len() / PAGE_SIZE;
+    database.extend_from_within(number * PAGE_SIZE..(number + 1) * PAGE_SIZE);
+    database[free * PAGE_SIZE..][..8].copy_from_slice(&(free as u64).to_le_bytes());
+    free
+}
+
 /// Gives a branch page the content of one of its children, counted from the end.
 fn replace_by_child(database: &mut [u8], top: usize, from_end: usize) {
     let branch = page(database, top);
@@ -113,13 +121,30 @@ fn a_sole_tree_with_an_old_top_page_keeps_its_keys_and_is_not_exact() {
 }
 
 #[test]
+fn an_old_top_page_keeps_the_keys_after_it_although_the_compact_revision_is_a_deletion() {
+    // The first leaf has no keys before it, but one of its own has a later value.
+    for (is_first_leaf, updates) in [(false, vec![]), (true, vec![put("key00", &value("again", 0), 0)])] {
+        let old = [old_keys(), updates, vec![put("last", "1", 0), delete("last")]].concat();
+        let member = aged(&[old.clone(), vec![compact(old.len() as i64 + 1)]].concat(), &[]);
+        let (mut database, compacted) = (database_of(&old), fs::read(member.database()).unwrap());
+        let top = top_page(&database);
+        let from_end = if is_first_leaf { page(&database, top).count.into() } else { 3 };
+        commit(&mut database, |edit| edit.replace(b"meta", &rows(&compacted, b"meta")).unwrap());
+        commit(&mut database, |edit| edit.replace(b"meta", &rows(&compacted, b"meta")).unwrap());
+        copy_to_free_page(&mut database, top);
+        replace_by_child(&mut database, top, from_end);
+        fs::write(member.database(), database).unwrap();
+        let (report, keys) = salvage(&member);
+        assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{is_first_leaf}: {report:?}");
+    }
+}
+
+#[test]
 fn a_top_page_that_has_a_sibling_is_only_a_part_of_the_tree() {
     let member = aged(&old_keys(), &[compact(KEYS as i64 + 1)]);
     edit(&member.database(), |bytes| {
-        // The old top page stays in a free page.
-        let (top, free) = (top_page(bytes), bytes.len() / PAGE_SIZE);
-        bytes.extend_from_within(top * PAGE_SIZE..(top + 1) * PAGE_SIZE);
-        bytes[free * PAGE_SIZE..][..8].copy_from_slice(&(free as u64).to_le_bytes());
+        let top = top_page(bytes);
+        copy_to_free_page(bytes, top);
         replace_by_child(bytes, top, 1);
     });
     let (report, keys) = salvage(&member);
@@ -131,10 +156,8 @@ fn in_a_damaged_file_a_top_page_after_a_whole_branch_is_only_a_part_of_the_tree(
     let member = aged(&old_keys(), &[compact(KEYS as i64 + 1)]);
     edit(&member.database(), |bytes| {
         // No page names both the branch and the top page.
-        let (top, free) = (top_page(bytes), bytes.len() / PAGE_SIZE);
-        let all_but_last = page(bytes, top).count - 1;
-        bytes.extend_from_within(top * PAGE_SIZE..(top + 1) * PAGE_SIZE);
-        bytes[free * PAGE_SIZE..][..8].copy_from_slice(&(free as u64).to_le_bytes());
+        let top = top_page(bytes);
+        let (all_but_last, free) = (page(bytes, top).count - 1, copy_to_free_page(bytes, top));
         bytes[free * PAGE_SIZE + 10..][..2].copy_from_slice(&all_but_last.to_le_bytes());
         replace_by_child(bytes, top, 1);
     });
