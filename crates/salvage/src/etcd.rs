@@ -77,7 +77,7 @@ pub(crate) fn read(
 
     let mut states: Vec<StoredState> = Vec::new();
     for tree in &trees {
-        let mut state = StoredState { later, later_index, ..tree.state(&pages, &records) };
+        let mut state = StoredState { later, later_index, ..tree.state(&pages, &records, log.is_from_restore()) };
         if tree.txid.is_none() {
             // Any client can store a value that looks like a root page.
             state.doubtful_tables.extend(AUTH_TABLES);

@@ -4,7 +4,7 @@
 //! show what is missing, except for the end of a revision: only neighbours in a leaf or in the tree prove that. Below
 //! it, a loose record may have been removed long ago, so it is used only in place of a lost page.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::ops::Range;
 
 use dolmen_types::Revision;
@@ -20,8 +20,15 @@ pub(super) struct Keys {
     pub gaps: Vec<Range<Revision>>,
 }
 
-/// `has_predecessor`: for each record, whether its leaf has the one before it.
-pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, has_predecessor: &[bool]) -> Keys {
+/// `ends_early`: the real tree has more records up to the compact revision. `has_predecessor`: for each record, whether its
+/// leaf has the one before it.
+pub(super) fn arrange(
+    parts: &[Part],
+    compact: Option<i64>,
+    ends_early: bool,
+    records: &Records,
+    has_predecessor: &[bool],
+) -> Keys {
     // The first write makes revision 2.
     let compact = compact.unwrap_or(0).max(1);
     let uncompacted = Revision::new(compact + 1, 0);
@@ -48,11 +55,14 @@ pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, h
         }
     }
     let in_tree: Vec<RecordId> = parts.iter().flat_map(Part::records).collect();
-    // A tree that ends early has an old page on the way to its end. That may be its top page, and then its beginning is
-    // lost too.
-    if !is_after_loss && last_in_tree < Some(compact) && ends_early(parts, compact, records) {
+    // No compaction removes a value of its own revision. A tree that ends before one has an old page on the way to its
+    // end. That may be its top page, and then its beginning is lost too.
+    let is_at_compaction = |record: &Record| record.main == compact && !record.is_tombstone;
+    if !is_after_loss && last_in_tree < Some(compact) && (ends_early || records.all.iter().any(is_at_compaction)) {
         gaps.extend(in_tree.first().map(|id| Revision::default()..records[*id].revision()));
-        gaps.push(end_of(parts, records)..uncompacted);
+        // The old page may be the last leaf, whose keys may have been deleted since.
+        let last_leaf = parts.iter().rev().find_map(|part| part.records().next());
+        gaps.push(last_leaf.map_or(end_of(parts, records), |id| records[id].revision())..uncompacted);
         is_after_loss = true;
     }
     let revision = (!is_after_loss).then(|| last_in_tree.unwrap_or(0).max(compact));
@@ -92,23 +102,6 @@ pub(super) fn arrange(parts: &[Part], compact: Option<i64>, records: &Records, h
     let damaged = damaged_deletions(records, &ordered, &gaps, uncompacted);
     gaps.extend(damaged.into_iter().map(|at| at..Revision::new(at.main, at.sub + 1)));
     Keys { records: ordered, revision, gaps }
-}
-
-/// Whether a value between the tree's end and the compact revision belongs to the real tree.
-///
-/// No compaction removes a value of its own revision. Any other may have been deleted, and the deletion overwritten. So it
-/// counts only if it supersedes a record of the tree, which the compaction would have removed, or if the tree has lost its
-/// beginning too.
-fn ends_early(parts: &[Part], compact: i64, records: &Records) -> bool {
-    let end = end_of(parts, records);
-    let mut after: Vec<&Record> = records.all.iter().filter(|it| it.revision() >= end && it.main <= compact).collect();
-    after.sort_by_key(|record| record.revision());
-    let last: HashMap<KeyId, &Record> = after.into_iter().map(|record| (record.key, record)).collect();
-    let is_value = |record: &Record| !record.is_tombstone && !record.is_marker();
-    let has_lost_beginning = matches!(parts.first(), Some(Part::Lost(lost)) if lost.start == Revision::default());
-    let mut of_tree = parts.iter().flat_map(Part::records).filter_map(|id| last.get(&records[id].key));
-    last.values().any(|record| record.main == compact && !record.is_tombstone || has_lost_beginning && is_value(record))
-        || of_tree.any(|record| is_value(record))
 }
 
 /// The revision right after the tree's last record. A leaf may end in the middle of a transaction.

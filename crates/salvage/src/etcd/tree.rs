@@ -1,5 +1,6 @@
 //! Follows a root page to the leaves of all buckets, and notes which key ranges are lost on the way.
 
+use std::cmp::max_by_key;
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -155,6 +156,39 @@ impl Tree {
         branches.iter().any(|parts| parts.iter().flat_map(Part::records).all(|id| is_kept(&records[id])))
     }
 
+    /// Whether the real tree has a record between this one's end and the compact revision.
+    ///
+    /// A loose value there may have been deleted, and its deletion overwritten. So it counts only if the tree has lost its
+    /// beginning too, or if a whole branch leads from it to the compact revision. Any record there counts if the tree has an
+    /// older one of its key, because a compaction removes the older one first.
+    fn ends_early(&self, walker: &Walker<'_>, is_restored: bool) -> bool {
+        let (records, compact) = (walker.records, self.compact().unwrap_or(0));
+        let end = keys::end_of(&self.parts, records);
+        if end.main >= compact {
+            return false;
+        }
+        let mut last: HashMap<KeyId, &Record> = HashMap::new();
+        for record in records.all.iter().filter(|it| it.revision() >= end && it.main <= compact && !it.is_marker()) {
+            let kept = last.entry(record.key).or_insert(record);
+            *kept = max_by_key(*kept, record, |record| record.revision());
+        }
+        let is_last_value = |record: &Record| {
+            !record.is_tombstone && last.get(&record.key).is_some_and(|last| last.revision() == record.revision())
+        };
+        let has_lost_beginning =
+            matches!(self.parts.first(), Some(Part::Lost(lost)) if lost.start == Revision::default());
+        let is_superseded = || self.parts.iter().flat_map(Part::records).any(|id| last.contains_key(&records[id].key));
+        let shows_more = |parts: Vec<Part>| {
+            !has_lost(&parts)
+                && keys::end_of(&parts, records).main >= compact
+                && parts.iter().flat_map(Part::records).any(|id| is_last_value(&records[id]))
+        };
+        let branches = walker.pages.by_number.iter().filter(|(_, page)| matches!(page, Page::Branch(_)));
+        let mut below_branches = branches.map(|(number, _)| walker.parts_below(*number));
+        has_lost_beginning && last.values().any(|record| !record.is_tombstone)
+            || !is_restored && (is_superseded() || below_branches.any(shows_more))
+    }
+
     fn compact(&self) -> Option<i64> {
         self.scheduled.max(self.finished)
     }
@@ -179,10 +213,12 @@ impl Tree {
         self.finished = revision(take("finishedCompactRev"));
     }
 
-    /// The tree's records and tables, with loose records in place of its lost ones.
-    pub(super) fn state(&self, pages: &Pages, records: &Records) -> StoredState {
+    /// The tree's records and tables, with loose records in place of its lost ones. `is_restored`: free pages may be
+    /// another cluster's.
+    pub(super) fn state(&self, pages: &Pages, records: &Records, is_restored: bool) -> StoredState {
         let compact = self.compact();
-        let keys = keys::arrange(&self.parts, compact, records, &pages.has_predecessor);
+        let ends_early = self.ends_early(&Walker { pages, records }, is_restored);
+        let keys = keys::arrange(&self.parts, compact, ends_early, records, &pages.has_predecessor);
         StoredState {
             records: keys.records,
             revision: keys.revision,
@@ -207,7 +243,7 @@ impl Tree {
         let after = Part::Lost(end..Revision::end_of(MAX_REVISION));
         let parts = [before.as_slice(), &self.parts[..], &[after]].concat();
         let keys::Keys { records, revision, gaps } =
-            keys::arrange(&parts, state.compact, records, &pages.has_predecessor);
+            keys::arrange(&parts, state.compact, false, records, &pages.has_predecessor);
         Some(StoredState { records, revision, gaps, ..state.clone() })
     }
 }

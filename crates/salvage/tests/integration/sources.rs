@@ -122,21 +122,41 @@ fn a_sole_tree_with_an_old_top_page_keeps_its_keys_and_is_not_exact() {
 
 #[test]
 fn an_old_top_page_keeps_the_keys_after_it_although_the_compact_revision_is_a_deletion() {
-    // The first leaf has no keys before it, but one of its own has a later value.
-    for (is_first_leaf, updates) in [(false, vec![]), (true, vec![put("key00", &value("again", 0), 0)])] {
-        let old = [old_keys(), updates, vec![put("last", "1", 0), delete("last")]].concat();
+    for (is_first_leaf, has_branch, changes, expected) in [
+        (false, true, vec![], KEYS),
+        (true, true, vec![], KEYS),
+        (true, false, vec![put("key00", &value("again", 0), 0)], KEYS),
+        (true, false, vec![delete("key00")], KEYS - 1),
+    ] {
+        let old = [old_keys(), changes, vec![put("last", "1", 0), delete("last")]].concat();
         let member = aged(&[old.clone(), vec![compact(old.len() as i64 + 1)]].concat(), &[]);
         let (mut database, compacted) = (database_of(&old), fs::read(member.database()).unwrap());
         let top = top_page(&database);
+        for _ in 0..2 {
+            commit(&mut database, |edit| edit.replace(b"meta", &rows(&compacted, b"meta")).unwrap());
+        }
+        if has_branch {
+            copy_to_free_page(&mut database, top);
+        }
         let from_end = if is_first_leaf { page(&database, top).count.into() } else { 3 };
-        commit(&mut database, |edit| edit.replace(b"meta", &rows(&compacted, b"meta")).unwrap());
-        commit(&mut database, |edit| edit.replace(b"meta", &rows(&compacted, b"meta")).unwrap());
-        copy_to_free_page(&mut database, top);
         replace_by_child(&mut database, top, from_end);
         fs::write(member.database(), database).unwrap();
         let (report, keys) = salvage(&member);
-        assert!(report.verdict() == Verdict::Incomplete && keys.len() == KEYS, "{is_first_leaf}: {report:?}");
+        assert_eq!((report.verdict(), keys.len()), (Verdict::Incomplete, expected), "{is_first_leaf}, {has_branch}");
     }
+}
+
+#[test]
+fn the_keys_of_an_old_leaf_that_ends_a_tree_early_may_have_been_deleted() {
+    let member = aged(&old_keys(), &compacted_and_busy());
+    edit(&member.database(), |bytes| {
+        let top = top_page(bytes);
+        let second = usize::from(page(bytes, top).count) - 1;
+        replace_by_child(bytes, top, second);
+    });
+    let (report, keys) = salvage(&member);
+    let may_be_deleted = doubts(&report).iter().filter(|(_, reason)| *reason == Reason::MaybeDeleted).count();
+    assert_eq!((keys.len(), may_be_deleted), (KEYS + 1, KEYS), "{report:?}");
 }
 
 #[test]
@@ -188,6 +208,17 @@ fn commit_state(database: &mut Vec<u8>, records: &BTreeMap<Bytes, Bytes>, other:
         edit.replace(b"key", records).unwrap();
         edit.replace(b"meta", &rows(other, b"meta")).unwrap();
     });
+}
+
+#[test]
+fn a_damaged_last_value_does_not_put_the_tree_ahead_of_its_log() {
+    let member = aged(&old_keys(), &[updates(), vec![put("last", "right value", 0)]].concat());
+    edit(&member.database(), |bytes| {
+        let at = find(bytes, "right value").unwrap();
+        bytes[at..at + 5].copy_from_slice(b"wrong");
+    });
+    let (report, keys) = salvage(&member);
+    assert_eq!((&keys["last"][..], doubts(&report)), ("right value", vec![("last", Reason::Contradicted)]));
 }
 
 #[test]
