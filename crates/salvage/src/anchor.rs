@@ -111,6 +111,16 @@ fn first_put<'a>(
     Ok(None)
 }
 
+/// Whether one of the entries puts a value of this key and length.
+fn has_similar_put(log: &Log, entries: &[LoggedEntry], stored: &KeyValue) -> Result<bool, Error> {
+    for logged in entries.iter().filter(|logged| logged.kind == Kind::Keys) {
+        if log.request(logged)?.puts.iter().any(|put| put.key == stored.key && put.value.len() == stored.value.len()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Counts forward from the last value that was written only once: a repeated one does not show which entry has made it.
 fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<Anchor>, Error> {
     let samples = samples(records, earlier)?;
@@ -145,6 +155,12 @@ fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<An
     if found == samples.len() {
         let has_counted_all = samples.len() - unique <= DENSE_SAMPLES;
         return Ok(has_counted_all.then_some(Anchor::At { put: index, last: index }));
+    }
+    if let [last] = &samples[found..]
+        && has_similar_put(log, log.after(index), last)?
+    {
+        // The last value is damaged, and not newer than the log.
+        return Ok(None);
     }
     let is_last_intact = earlier.last().is_some_and(|id| records[*id].condition == Condition::Intact);
     Ok((run == later.len() && is_last_intact).then_some(Anchor::BeyondLog))

@@ -92,8 +92,6 @@ impl Plan {
             Some(Anchor::At { put, last }) if is_end_lost => Some(put..=last),
             _ => None,
         };
-        // If no entry has the last value of such a base, that value is damaged.
-        let is_reached_by_log = is_at_position && (1..=log.end()).contains(&tables_index);
         let is_end_unknown = is_end_lost && partly_stored.is_none();
         let newest_index = evidence.states.iter().map(|other| other.position.index.get()).max().unwrap_or(0);
         let commit = log.commit.max(newest_index).max(keys_index);
@@ -120,7 +118,7 @@ impl Plan {
             last_shown: commit.max(log.lost_end),
             partly_stored,
             is_end_unknown,
-            is_ahead_of_log: matches!(anchor, Some(Anchor::BeyondLog)) && !is_reached_by_log,
+            is_ahead_of_log: matches!(anchor, Some(Anchor::BeyondLog)),
             is_base_pruned: false,
             later,
             logged_voters: log.voters(),
