@@ -153,7 +153,8 @@ impl Audit<'_> {
         let may_lack_keys = has_hole || account.outcome.losses.iter().any(lacks_records);
         // Without the tables that can refuse a write, nothing shows that a later one had no effect.
         let doubts = &account.outcome.doubts;
-        let doubts_refusals = (doubts.doubts_users || doubts.doubts_alarms) && !account.is_whole();
+        let doubts_refusals =
+            (doubts.doubts_users || doubts.doubts_alarms || doubts.doubts_leases) && !account.is_whole();
         // A log that has made none of the records may be another cluster's.
         let is_own = base.earlier.is_empty()
             || !base.later.is_empty()
@@ -180,7 +181,7 @@ impl Audit<'_> {
                 doubts_refusals || version.map_or(may_lack_keys || account.is_marked(id), |it| account.is_doubted(it));
             let reason = if history.is_changed || is_created || twin.is_some() {
                 Reason::Contradicted
-            } else if is_doubted && (history.is_followed || history.inferred.is_some()) {
+            } else if is_doubted && history.is_followed || (is_doubted || may_lack_keys) && history.inferred.is_some() {
                 Reason::Replayed
             } else {
                 continue;

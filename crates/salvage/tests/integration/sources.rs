@@ -11,7 +11,7 @@ use dolmen_salvage::{Loss, Options, Reason, Report, Source, Step, Verdict};
 
 use crate::history::State;
 use crate::member::{Member, commit, database_of, edit, find};
-use crate::requests::{Request, compact, create, delete, put, transaction, update};
+use crate::requests::{Request, compact, create, delete, grant, put, transaction, update};
 
 const KEYS: usize = 40;
 
@@ -219,6 +219,43 @@ fn a_damaged_last_value_does_not_put_the_tree_ahead_of_its_log() {
     });
     let (report, keys) = salvage(&member);
     assert_eq!((&keys["last"][..], doubts(&report)), ("right value", vec![("last", Reason::Contradicted)]));
+}
+
+#[test]
+fn a_tree_with_newer_leaves_than_its_log_keeps_their_values() {
+    let logged = [old_keys(), updates()].concat();
+    let newer = [logged.clone(), vec![put("key38", "newer", 0), put("key39", "newer", 0)]].concat();
+    let member = aged(&old_keys(), &updates());
+    let mut database = database_of(&newer);
+    for _ in 0..2 {
+        commit(&mut database, |edit| edit.replace(b"meta", &rows(&database_of(&logged), b"meta")).unwrap());
+    }
+    fs::write(member.database(), database).unwrap();
+    let (report, keys) = salvage(&member);
+    assert_eq!(keys["key39"], "newer", "{report:?}");
+}
+
+#[test]
+fn a_key_is_marked_if_a_later_write_depends_on_a_lost_lease() {
+    let nothing = |count: usize| vec![Request::default(); count];
+    let stored = [old_keys(), nothing(2), vec![put("last", "1", 0)]].concat();
+    let logged = [nothing(KEYS), vec![grant(7), put("key05", "leased", 7), put("last", "1", 0)]].concat();
+    let (report, _) = salvage(&Member::new(&stored, &logged));
+    assert_eq!(doubts(&report), [("key05", Reason::Replayed)], "{report:?}");
+}
+
+#[test]
+fn beside_a_lost_leaf_a_later_write_with_a_lease_replaces_an_old_record() {
+    let end = vec![put("last", "1", 0), compact(KEYS as i64 + 2)];
+    let stored = [old_keys(), vec![grant(7), Request::default()], end.clone()].concat();
+    let logged = [vec![Request::default(); KEYS], vec![grant(7), put("key05", "leased", 7)], end].concat();
+    let member = Member::new(&stored, &logged);
+    edit(&member.database(), |bytes| {
+        let leaf = find(bytes, "old of 20").unwrap() / PAGE_SIZE * PAGE_SIZE;
+        bytes[leaf..leaf + PAGE_SIZE].fill(0);
+    });
+    let (report, keys) = salvage(&member);
+    assert_eq!((&keys["key05"][..], doubts(&report)), ("leased", vec![("key05", Reason::Replayed)]));
 }
 
 #[test]
