@@ -161,8 +161,18 @@ fn take_member(start: &mut Start) -> Next {
     if is_certain { Next::Container } else { Next::Unknown }
 }
 
+/// Whether a command runs a container whose name, image or program is that of a member.
+pub fn runs_container_of_member(arguments: &[String]) -> bool {
+    let is_volume = |word: &str| word.contains(":/");
+    let without_tag =
+        |word: &str| word.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(word, |it| it.0).to_owned();
+    let of_container = arguments.iter().skip_while(|word| !changes_root(word));
+    let mut names = of_container.filter(|word| !word.starts_with('-') && !is_volume(word));
+    names.any(|word| member_arguments(&[without_tag(word)]).is_some())
+}
+
 /// Whether a program runs a command with other files than the machine's.
-pub fn changes_root(program: &str) -> bool {
+fn changes_root(program: &str) -> bool {
     ["chroot", "ctr", "docker", "nerdctl", "podman"].contains(&file_name(program))
 }
 

@@ -190,17 +190,22 @@ fn a_restore_does_not_take_the_settings_of_a_unit_that_another_has_replaced() {
     machine.write("etc/default/etcd", "ETCD_DATA_DIR=/data");
     let container = "ExecStart=/usr/bin/podman run --name etcd -v /srv/etcd:/data image";
     machine.write("etc/systemd/system/multi-user.target.wants/etcd-member.service", "");
-    for unit in [container, "Environment=ETCD_NAME=m1\nExecStart=/opt/etcd-wrapper"] {
+    let of_image = "ExecStart=/usr/bin/docker run --name=store registry:5000/etcd:v3.5";
+    for unit in [container, of_image, "Environment=ETCD_NAME=m1\nExecStart=/opt/etcd-wrapper"] {
         machine.write("etc/systemd/system/etcd-member.service", unit);
         machine.run(&restore).exits(2).names("etcd-member.service");
         assert!(!machine.folder.path().join("data").exists());
     }
 
-    // A job, such as a backup, is no member. A container that has the same settings leaves no choice.
-    for directive in ["Type=oneshot", "EnvironmentFile=/etc/default/etcd"] {
+    // A job or an exporter is no member. A container that has the same settings leaves no choice.
+    let container = container.replace("/srv/etcd:/data", "/data:/data");
+    for unit in [
+        &format!("Type=oneshot\n{container}"),
+        &format!("EnvironmentFile=/etc/default/etcd\n{container}"),
+        "ExecStart=/usr/bin/docker run --name etcd-exporter -v /srv/etcd:/etc/etcd:ro tools/etcd-exporter:1",
+    ] {
         let data = machine.folder.path().join("data");
-        let container = container.replace("/srv/etcd:/data", "/data:/data");
-        machine.write("etc/systemd/system/etcd-member.service", &format!("{directive}\n{container}"));
+        machine.write("etc/systemd/system/etcd-member.service", unit);
         machine.run(&restore).ok().names(&format!("the data directory is {}\n", data.display()));
         assert!(data.join("member/snap/db").exists());
         std::fs::remove_dir_all(data).expect("a folder");
