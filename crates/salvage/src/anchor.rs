@@ -11,7 +11,7 @@ use crate::Error;
 use crate::base::Base;
 use crate::log::{Log, LoggedEntry};
 use crate::records::{Condition, Record, RecordId, Records};
-use crate::request::Kind;
+use crate::request::{Kind, Request};
 use crate::stored::StoredState;
 
 /// So many of the last values are looked for, and then ever fewer of the earlier ones.
@@ -46,7 +46,7 @@ pub(crate) fn find(records: &Records, base: &Base<'_>, log: &Log) -> Result<Opti
     if base.state.revision == Some(base.revision) {
         // The tables say where the base stands, so an earlier entry with the same value is just an earlier write.
         let stored = records.key_value(base.earlier[at])?;
-        put = first_put(log, log.up_to(base.state.position.index.get()).iter().rev(), &stored)?;
+        put = first_write(log, log.up_to(base.state.position.index.get()).iter().rev(), |it| it.may_put(&stored))?;
     }
     let put = match put {
         Some(put) => put,
@@ -98,27 +98,23 @@ pub(crate) fn is_foreign(records: &Records, state: &StoredState, log: &Log) -> R
     Ok(keys.len() >= TELLING_KEYS)
 }
 
-fn first_put<'a>(
+/// The index of the first entry that is such a write.
+fn first_write<'a>(
     log: &Log,
     entries: impl Iterator<Item = &'a LoggedEntry>,
-    stored: &KeyValue,
+    is_wanted: impl Fn(&Request) -> bool,
 ) -> Result<Option<u64>, Error> {
     for logged in entries.filter(|logged| logged.kind == Kind::Keys) {
-        if log.request(logged)?.may_put(stored) {
+        if is_wanted(&log.request(logged)?) {
             return Ok(Some(logged.index));
         }
     }
     Ok(None)
 }
 
-/// Whether one of the entries puts a value of this key and length.
-fn has_similar_put(log: &Log, entries: &[LoggedEntry], stored: &KeyValue) -> Result<bool, Error> {
-    for logged in entries.iter().filter(|logged| logged.kind == Kind::Keys) {
-        if log.request(logged)?.puts.iter().any(|put| put.key == stored.key && put.value.len() == stored.value.len()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// Whether the request puts a value of this key and length.
+fn has_similar_put(request: &Request, stored: &KeyValue) -> bool {
+    request.puts.iter().any(|put| put.key == stored.key && put.value.len() == stored.value.len())
 }
 
 /// Counts forward from the last value that was written only once: a repeated one does not show which entry has made it.
@@ -144,7 +140,7 @@ fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<An
     let mut entries = later[..run].iter();
     let mut found = unique + 1;
     while let Some(sample) = samples.get(found)
-        && let Some(next) = first_put(log, &mut entries, sample)?
+        && let Some(next) = first_write(log, &mut entries, |it| it.may_put(sample))?
     {
         (found, index) = (found + 1, next);
     }
@@ -157,7 +153,7 @@ fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<An
         return Ok(has_counted_all.then_some(Anchor::At { put: index, last: index }));
     }
     if let [last] = &samples[found..]
-        && has_similar_put(log, log.after(index), last)?
+        && first_write(log, log.after(index).iter(), |it| has_similar_put(it, last))?.is_some()
     {
         // The last value is damaged, and not newer than the log.
         return Ok(None);

@@ -25,21 +25,22 @@ impl Host {
         *first = first.trim_start_matches(['-', '+', '!', ':']).to_owned();
         service.unit.program = self.path(first);
         let (mut program, mut search_path) = (service.unit.program.clone(), Vec::new());
+        let mut text = small_script(&program).unwrap_or_default();
         for _ in 0..MAX_SCRIPTS {
-            let code = small_script(&program).unwrap_or_else(|| start.arguments.last().cloned().unwrap_or_default());
-            search_path.splice(..0, script::search_path(&code));
-            let next = match follow_wrapper(start, &program) {
-                true => Next::Program(start.arguments[0].clone()),
-                false => take_literal_command(start, &program),
+            let code = start.arguments.last().filter(|_| text.is_empty()).unwrap_or(&text);
+            search_path.splice(..0, script::search_path(code));
+            let receiver = match follow_wrapper(start, &program, &text) {
+                true => Some(Receiver::Program(start.arguments[0].clone())),
+                false => take_literal_command(start, &program, &text),
             };
-            let name = match next {
-                Next::Program(name) => name,
-                Next::Container => return,
-                Next::Unknown => break,
+            let name = match receiver {
+                Some(Receiver::Program(name)) => name,
+                Some(Receiver::Container) => return,
+                None => break,
             };
             let found = self.find_program(&name, &search_path, start, service.unit.directive("WorkingDirectory"));
-            let Some(inner) = found.filter(|path| small_script(path).is_some()) else { return };
-            program = inner;
+            let Some((inner_text, inner)) = found.and_then(|path| Some((small_script(&path)?, path))) else { return };
+            (program, text) = (inner, inner_text);
             // Behind another program, the script's own arguments are not known.
             if member_arguments(&start.arguments).is_none() {
                 break;
@@ -68,14 +69,11 @@ fn small_script(path: &str) -> Option<String> {
 }
 
 /// Replaces the start of a [`Wrapper`] by that of its member. Returns whether there is one. `program`: the path of the
-/// start's first word.
-fn follow_wrapper(start: &mut Start, program: &str) -> bool {
+/// start's first word. `text`: its content if it is a script, or else empty.
+fn follow_wrapper(start: &mut Start, program: &str, text: &str) -> bool {
     let (wrapper, file) = match &start.arguments[..] {
         [shell, option, line] if is_shell(shell, option) => (Wrapper::parse(line, &[], start), &*start.file),
-        [_, arguments @ ..] => {
-            let arguments = expand_all(arguments, start);
-            (small_script(program).and_then(|script| Wrapper::parse(&script, &arguments, start)), program)
-        }
+        [_, arguments @ ..] => (Wrapper::parse(text, &expand_all(arguments, start), start), program),
         [] => return false,
     };
     let (Some(wrapper), file) = (wrapper, file.to_owned()) else { return false };
@@ -88,18 +86,9 @@ fn follow_wrapper(start: &mut Start, program: &str) -> bool {
     true
 }
 
-/// What a start leads to.
-enum Next {
-    /// The program with this name, which may be another script.
-    Program(String),
-    Container,
-    /// The member's settings are not certain.
-    Unknown,
-}
-
-/// Replaces a start that is no [`Wrapper`] by the member's command as it is written. `program`: the path of the start's
-/// first word.
-fn take_literal_command(start: &mut Start, program: &str) -> Next {
+/// Replaces a start that is no [`Wrapper`] by the member's command as it is written. `None` if the member's settings
+/// are not certain. `program` and `text` are as for [`follow_wrapper`].
+fn take_literal_command(start: &mut Start, program: &str, text: &str) -> Option<Receiver> {
     let is_unclear = |code: &str| script::has_shell_setup(code) || script::has_different_starts(code);
     let mut receiver = None;
     let (command, script, is_unclear) = match &start.arguments[..] {
@@ -110,15 +99,14 @@ fn take_literal_command(start: &mut Start, program: &str) -> Next {
             (command, others, is_unclear)
         }
         arguments => {
-            let script = small_script(program).unwrap_or_default();
-            let (literal, arguments) = (script::literal_start(&script), arguments.to_vec());
+            let (literal, arguments) = (script::literal_start(text), arguments.to_vec());
             match literal {
                 Some(_) => program.clone_into(&mut start.file),
-                None => receiver = script::receiver(&script, start),
+                None => receiver = script::receiver(text, start),
             }
-            let is_unread = literal.is_none() && receiver.is_none() && !script.is_empty();
-            let is_unclear = is_unread || is_unclear(&script);
-            (literal.unwrap_or(arguments), script, is_unclear)
+            let is_unread = literal.is_none() && receiver.is_none() && !text.is_empty();
+            let is_unclear = is_unread || is_unclear(text);
+            (literal.unwrap_or(arguments), text.to_owned(), is_unclear)
         }
     };
     let is_assignment = |word: &str| word.contains('=') && !script::opens_substitution(word);
@@ -130,35 +118,31 @@ fn take_literal_command(start: &mut Start, program: &str) -> Next {
     let is_computed = prefix.iter().any(|word| word.starts_with("ETCD_") && word.contains(['$', '`']));
     // The assignments in the prefix are known, so they are not searched.
     let is_changed = [script, command.join(" ")].iter().any(|code| script::may_change_essential_setting(code, start));
-    match (take_member(start), receiver) {
-        _ if is_unclear || is_computed || is_changed => Next::Unknown,
-        (Next::Program(_), Some(Receiver::Program(name))) => Next::Program(name),
-        (Next::Program(_), Some(Receiver::Container)) => Next::Container,
-        (next, _) => next,
+    match take_member(start).filter(|_| !(is_unclear || is_computed || is_changed))? {
+        member @ Receiver::Program(_) => receiver.or(Some(member)),
+        Receiver::Container => Some(Receiver::Container),
     }
 }
 
 /// The member that the arguments name, if they show all of its flags. Removes the options of its container from them.
-fn take_member(start: &mut Start) -> Next {
+fn take_member(start: &mut Start) -> Option<Receiver> {
     let arguments = &start.arguments;
     let is_member =
         |at: &usize| member_arguments(&arguments[*at..]).is_some() && !arguments[*at].contains([' ', '=', ':']);
     // A program such as `ionice` passes its last arguments on.
-    let Some(first) = (0..arguments.len()).find(is_member) else { return Next::Unknown };
+    let first = (0..arguments.len()).find(is_member)?;
     let is_computed = |word: &str| word.starts_with("$(") || word.starts_with('`');
     if arguments[first..].array_windows().any(|[previous, word]| is_computed(word) && !needs_value(previous)) {
-        return Next::Unknown;
+        return None;
     }
     let Some(runtime) = arguments[..first].iter().position(|word| changes_root(word)) else {
-        return Next::Program(arguments[first].clone());
+        return Some(Receiver::Program(arguments[first].clone()));
     };
     // The container and its image may be named like a member too.
-    let Some(at) = (first..arguments.len()).rfind(|at| is_member(at) && !needs_value(&arguments[at - 1])) else {
-        return Next::Unknown;
-    };
+    let at = (first..arguments.len()).rfind(|at| is_member(at) && !needs_value(&arguments[at - 1]))?;
     let is_certain = script::is_container_with_same_settings(arguments, start);
     start.arguments.drain(runtime + 1..at);
-    if is_certain { Next::Container } else { Next::Unknown }
+    is_certain.then_some(Receiver::Container)
 }
 
 /// Whether a command runs a container whose name, image or program is that of a member.

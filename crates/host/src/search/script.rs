@@ -109,8 +109,9 @@ fn commands(line: &str) -> Vec<Vec<String>> {
     line.split(is_separator).map(before_comment).collect()
 }
 
-/// What a script gives its own arguments to.
+/// What gets the member's arguments next.
 pub enum Receiver {
+    /// The program with this name, which may be another script.
     Program(String),
     /// One that has the member's settings, as Kubespray's has.
     Container,

@@ -161,7 +161,7 @@ impl Tree {
     /// A loose value there may have been deleted, and its deletion overwritten. So it counts only if the tree has lost its
     /// beginning too, or if a whole branch leads from it to the compact revision. Any record there counts if the tree has an
     /// older one of its key, because a compaction removes the older one first.
-    fn ends_early(&self, walker: &Walker<'_>, is_restored: bool) -> bool {
+    fn ends_early(&self, walker: &Walker<'_>, is_from_restore: bool) -> bool {
         let (records, compact) = (walker.records, self.compact().unwrap_or(0));
         let end = keys::end_of(&self.parts, records);
         if end.main >= compact {
@@ -186,7 +186,7 @@ impl Tree {
         let branches = walker.pages.by_number.iter().filter(|(_, page)| matches!(page, Page::Branch(_)));
         let mut below_branches = branches.map(|(number, _)| walker.parts_below(*number));
         has_lost_beginning && last.values().any(|record| !record.is_tombstone)
-            || !is_restored && (is_superseded() || below_branches.any(shows_more))
+            || !is_from_restore && (is_superseded() || below_branches.any(shows_more))
     }
 
     fn compact(&self) -> Option<i64> {
@@ -213,11 +213,11 @@ impl Tree {
         self.finished = revision(take("finishedCompactRev"));
     }
 
-    /// The tree's records and tables, with loose records in place of its lost ones. `is_restored`: free pages may be
+    /// The tree's records and tables, with loose records in place of its lost ones. `is_from_restore`: free pages may be
     /// another cluster's.
-    pub(super) fn state(&self, pages: &Pages, records: &Records, is_restored: bool) -> StoredState {
+    pub(super) fn state(&self, pages: &Pages, records: &Records, is_from_restore: bool) -> StoredState {
         let compact = self.compact();
-        let ends_early = self.ends_early(&Walker { pages, records }, is_restored);
+        let ends_early = self.ends_early(&Walker { pages, records }, is_from_restore);
         let keys = keys::arrange(&self.parts, compact, ends_early, records, &pages.has_predecessor);
         StoredState {
             records: keys.records,
