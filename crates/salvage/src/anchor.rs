@@ -5,6 +5,8 @@
 
 use std::collections::HashSet;
 
+use bytes::Bytes;
+use dolmen_proto::etcdserverpb::PutRequest;
 use dolmen_proto::mvccpb::KeyValue;
 
 use crate::Error;
@@ -22,7 +24,6 @@ const MAX_LOOK_BACK: usize = 10_000;
 const TELLING_KEYS: usize = 3;
 
 /// Where a base's keys stand in the log.
-#[derive(Clone, Copy)]
 pub(crate) enum Anchor {
     At {
         /// The entry that wrote the last value.
@@ -32,6 +33,8 @@ pub(crate) enum Anchor {
     },
     /// After its last entry.
     BeyondLog,
+    /// The last values, of these keys, are damaged: the log goes on with other values of the same keys and lengths.
+    Damaged(Vec<Bytes>),
 }
 
 /// `None` if the log does not show it.
@@ -112,9 +115,16 @@ fn first_write<'a>(
     Ok(None)
 }
 
-/// Whether the request puts a value of this key and length.
-fn has_similar_put(request: &Request, stored: &KeyValue) -> bool {
-    request.puts.iter().any(|put| put.key == stored.key && put.value.len() == stored.value.len())
+/// Whether the entries put values of these keys and lengths, in this order.
+fn has_similar_puts(log: &Log, entries: &[LoggedEntry], values: &[KeyValue]) -> Result<bool, Error> {
+    let mut entries = entries.iter();
+    for stored in values {
+        let is_similar = |put: &PutRequest| put.key == stored.key && put.value.len() == stored.value.len();
+        if first_write(log, &mut entries, |request| request.puts.iter().any(is_similar))?.is_none() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Counts forward from the last value that was written only once: a repeated one does not show which entry has made it.
@@ -152,11 +162,8 @@ fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<An
         let has_counted_all = samples.len() - unique <= DENSE_SAMPLES;
         return Ok(has_counted_all.then_some(Anchor::At { put: index, last: index }));
     }
-    if let [last] = &samples[found..]
-        && first_write(log, log.after(index).iter(), |it| has_similar_put(it, last))?.is_some()
-    {
-        // The last value is damaged, and not newer than the log.
-        return Ok(None);
+    if run == later.len() && has_similar_puts(log, log.after(index), &samples[found..])? {
+        return Ok(Some(Anchor::Damaged(samples[found..].iter().map(|it| Bytes::copy_from_slice(&it.key)).collect())));
     }
     let is_last_intact = earlier.last().is_some_and(|id| records[*id].condition == Condition::Intact);
     Ok((run == later.len() && is_last_intact).then_some(Anchor::BeyondLog))

@@ -179,9 +179,10 @@ impl Audit<'_> {
             let is_created = history.created_at.is_some_and(|index| index > self.refusals.last_revocation);
             let is_doubted =
                 doubts_refusals || version.map_or(may_lack_keys || account.is_marked(id), |it| account.is_doubted(it));
+            let is_before_gap = version.is_some_and(|it| account.outcome.base.has_gap_after(it.revision));
             let reason = if history.is_changed || is_created || twin.is_some() {
                 Reason::Contradicted
-            } else if is_doubted && history.is_followed || (is_doubted || may_lack_keys) && history.inferred.is_some() {
+            } else if is_doubted && history.is_followed || (is_doubted || is_before_gap) && history.inferred.is_some() {
                 Reason::Replayed
             } else {
                 continue;

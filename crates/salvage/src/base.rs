@@ -103,6 +103,11 @@ impl<'a> Base<'a> {
         !self.gaps.is_empty()
     }
 
+    /// Whether a record after this revision may be missing.
+    pub(crate) fn has_gap_after(&self, revision: Revision) -> bool {
+        self.gaps.last().is_some_and(|gap| gap.end > revision)
+    }
+
     /// Why the key of this newest record may have had another state at the base's revision.
     pub(crate) fn doubt(&self, record: &Record) -> Option<Reason> {
         let is_compacted = self.state.compact.is_some_and(|compact| record.main <= compact);

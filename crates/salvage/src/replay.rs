@@ -67,7 +67,8 @@ pub(crate) fn run<'a>(
     options: &Options<'_>,
 ) -> Result<Option<Outcome<'a>>, Error> {
     let Some(plan) = Plan::new(evidence, &base)? else { return Ok(None) };
-    let (scratch, doubts) = plan.load(evidence, &base, options.temp_dir)?;
+    let (scratch, mut doubts) = plan.load(evidence, &base, options.temp_dir)?;
+    doubts.marks.extend(plan.damaged_keys.iter().map(|key| (key.clone(), Reason::Contradicted)));
     let log = &evidence.log;
     let applied = log.up_to(plan.tables_index).get(log.up_to(plan.first - 1).len()..).unwrap_or_default();
     let mut replay = Replay {

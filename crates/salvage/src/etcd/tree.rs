@@ -164,7 +164,7 @@ impl Tree {
     fn ends_early(&self, walker: &Walker<'_>, is_from_restore: bool) -> bool {
         let (records, compact) = (walker.records, self.compact().unwrap_or(0));
         let end = keys::end_of(&self.parts, records);
-        if end.main >= compact {
+        if end.main >= compact || matches!(self.parts.last(), Some(Part::Lost(_))) {
             return false;
         }
         let mut last: HashMap<KeyId, &Record> = HashMap::new();
@@ -185,8 +185,9 @@ impl Tree {
         };
         let branches = walker.pages.by_number.iter().filter(|(_, page)| matches!(page, Page::Branch(_)));
         let mut below_branches = branches.map(|(number, _)| walker.parts_below(*number));
-        has_lost_beginning && last.values().any(|record| !record.is_tombstone)
-            || !is_from_restore && (is_superseded() || below_branches.any(shows_more))
+        let has_value = last.values().any(|record| !record.is_tombstone);
+        has_value && has_lost_beginning
+            || !is_from_restore && (is_superseded() || has_value && below_branches.any(shows_more))
     }
 
     fn compact(&self) -> Option<i64> {

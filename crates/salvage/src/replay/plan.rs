@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use bytes::Bytes;
 use dolmen_revlog::{Table, TableOp, Tables};
 use dolmen_types::KeyRange;
 
@@ -39,6 +40,8 @@ pub(super) struct Plan {
     pub is_end_unknown: bool,
     /// Whether the base has records that are later than the log's last entry.
     pub is_ahead_of_log: bool,
+    /// The keys of the base's last values, if the log has other values in their place.
+    pub damaged_keys: Vec<Bytes>,
     /// Whether a compaction that the replay repeats has already removed records from the base.
     pub is_base_pruned: bool,
     /// Whether there was a later state than the replay leads to.
@@ -72,7 +75,7 @@ impl Plan {
         let anchor =
             if is_at_position && state.is_verified { None } else { anchor::find(&evidence.records, base, log)? };
         let is_cut_off = !base.later.is_empty() && !is_at_position;
-        if is_cut_off && anchor.is_none() {
+        if is_cut_off && matches!(anchor, None | Some(Anchor::Damaged(_))) {
             return Ok(None);
         }
         let keys_index = match anchor {
@@ -83,7 +86,7 @@ impl Plan {
             // A whole tree is simply newer than the end of a log that was cut.
             Some(Anchor::BeyondLog) if is_at_position && log.after(tables_index).is_empty() => tables_index,
             Some(Anchor::BeyondLog) => log.entries.last().map_or(tables_index, |last| last.index),
-            None => tables_index,
+            None | Some(Anchor::Damaged(_)) => tables_index,
         };
         let is_end_lost = base.is_end_lost() && !is_cut_off || is_at_position && keys_index > tables_index;
         let partly_stored = match anchor {
@@ -119,6 +122,7 @@ impl Plan {
             partly_stored,
             is_end_unknown,
             is_ahead_of_log: matches!(anchor, Some(Anchor::BeyondLog)),
+            damaged_keys: if let Some(Anchor::Damaged(keys)) = anchor { keys } else { Vec::new() },
             is_base_pruned: false,
             later,
             logged_voters: log.voters(),

@@ -11,7 +11,7 @@ use dolmen_salvage::{Loss, Options, Reason, Report, Source, Step, Verdict};
 
 use crate::history::State;
 use crate::member::{Member, commit, database_of, edit, find};
-use crate::requests::{Request, compact, create, delete, grant, put, transaction, update};
+use crate::requests::{Request, compact, create, delete, grant, put, revoke, transaction, update};
 
 const KEYS: usize = 40;
 
@@ -222,6 +222,20 @@ fn a_damaged_last_value_does_not_put_the_tree_ahead_of_its_log() {
 }
 
 #[test]
+fn damaged_last_values_are_marked_also_if_no_entry_is_certain_to_have_made_a_record() {
+    let creations = (0..KEYS).map(|number| update(&format!("new{number:02}"), &format!("created as {number:02}"), 0));
+    let member = aged(&old_keys(), &creations.collect::<Vec<_>>());
+    edit(&member.database(), |bytes| {
+        for value in ["created as 38", "created as 39"] {
+            let at = find(bytes, value).unwrap();
+            bytes[at] ^= 1;
+        }
+    });
+    let (report, _) = salvage(&member);
+    assert_eq!(doubts(&report), [("new38", Reason::Contradicted), ("new39", Reason::Contradicted)]);
+}
+
+#[test]
 fn a_tree_with_newer_leaves_than_its_log_keeps_their_values() {
     let logged = [old_keys(), updates()].concat();
     let newer = [logged.clone(), vec![put("key38", "newer", 0), put("key39", "newer", 0)]].concat();
@@ -256,6 +270,21 @@ fn beside_a_lost_leaf_a_later_write_with_a_lease_replaces_an_old_record() {
     });
     let (report, keys) = salvage(&member);
     assert_eq!((&keys["key05"][..], doubts(&report)), ("leased", vec![("key05", Reason::Replayed)]));
+}
+
+#[test]
+fn a_lost_leaf_does_not_revive_a_lock_that_ended_later() {
+    let is_free = update("lock", "", 0).txn.unwrap().compare;
+    let try_lock = |value: &str, lease: i64| transaction(is_free.clone(), vec![put("lock", value, lease)]);
+    let lock = [grant(1), grant(2), try_lock("first", 1), try_lock("refused", 2), revoke(1)];
+    let recent = [&[compact(KEYS as i64 + 1)], &lock[..], &[put("last", "1", 0)]].concat();
+    let member = aged(&old_keys(), &recent);
+    edit(&member.database(), |bytes| {
+        let leaf = find(bytes, "old of 20").unwrap() / PAGE_SIZE * PAGE_SIZE;
+        bytes[leaf..leaf + PAGE_SIZE].fill(0);
+    });
+    let (report, keys) = salvage(&member);
+    assert!(report.verdict() == Verdict::Incomplete && !keys.contains_key("lock"), "{report:?}");
 }
 
 #[test]
