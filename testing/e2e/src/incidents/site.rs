@@ -23,6 +23,8 @@ const LEADER: usize = 1;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// For so long, a member must be connected to count in a change of members.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+/// A little more than the time after which a member closes a silent stream.
+const STREAMS_CLOSED_AFTER: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Site {
@@ -172,6 +174,10 @@ impl Site {
             Fault::NoSpace => return self.raise("NOSPACE", 0),
             Fault::Corrupt => return self.raise("CORRUPT", 2),
             Fault::Divergent => return self.alter_first(),
+        }
+        if matches!(self.fault, Fault::Silent | Fault::TwoSilent | Fault::CutOff) {
+            // A peer is inactive once its first stream has timed out, but `rescue` hears it until the last one has.
+            std::thread::sleep(STREAMS_CLOSED_AFTER);
         }
         if self.fault.leaves_quorum() {
             return self.wait_for_peers(&[0, 1]);
