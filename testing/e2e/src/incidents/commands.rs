@@ -47,6 +47,8 @@ pub const CONSOLE: &str = "console --no-open";
 
 /// The id of a base backup is random.
 const BASE_IDS: &[&str] = &[".id", ".bases.id", ".repositories.base.id"];
+/// The first base is made while the members still publish their attributes, so its size varies too.
+const LISTED_BASES: &[&str] = &[".id", ".bases.id", ".bases.bytes"];
 /// Members archive, drill and learn of new backups at times of their own.
 const BACKUP_PROGRESS: &[&str] = &[".repositories.newest", ".repositories.archive", ".repositories.drill"];
 /// These checks judge the machine of the test, the commands that run beside doctor, or depend on the time.
@@ -60,7 +62,7 @@ const TIMED_CHECKS: &[&str] = &[
 
 /// These change nothing, so they run at the same time.
 pub const READS: &[Line] = &[
-    own("backup list -w json").with_unstable(BASE_IDS),
+    own("backup list -w json").with_unstable(LISTED_BASES),
     own("backup status -w json").verdict().asking_each().with_unstable(BACKUP_PROGRESS),
     own("backup verify -w json").verdict().with_unstable(BASE_IDS),
     own(CONSOLE),
