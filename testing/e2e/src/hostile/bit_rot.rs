@@ -246,7 +246,7 @@ fn damage_footer(cluster: &Cluster) -> Result {
 fn compact(world: &World, client: &str) -> Result {
     let status = world.ctl(client, &["endpoint", "status", "--write-out=fields"])?;
     let revision = status.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
-    world.ctl(client, &["compact", revision.ok_or("no revision")?]).map(drop)
+    world.ctl(client, &["compact", "--physical", revision.ok_or("no revision")?]).map(drop)
 }
 
 /// The sealed segment with these bytes, and their offset; ignores segments that are about to be removed.
