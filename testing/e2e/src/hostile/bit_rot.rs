@@ -179,7 +179,8 @@ fn seal(world: &World, cluster: &Cluster, members: usize) -> Result {
         world.ctl(client, &["put", key, &value(key)])?;
     }
     compact(world, client)?;
-    cluster.endpoints().split(',').try_for_each(|member| world.ctl(member, &["defrag"]).map(drop))?;
+    let defragment = || cluster.endpoints().split(',').try_for_each(|member| world.ctl(member, &["defrag"]).map(drop));
+    defragment()?;
     for member in 0..members {
         let begin = Instant::now();
         while holder(&cluster.data(member).join("member/store"), &value("b")).is_err() {
@@ -187,6 +188,8 @@ fn seal(world: &World, cluster: &Cluster, members: usize) -> Result {
                 return Err(format!("nothing was sealed: {}", cluster.said(member)));
             }
             std::thread::sleep(Duration::from_millis(20));
+            // The history lets go of the old values a moment after the compaction. Only then is there garbage.
+            defragment()?;
         }
     }
     Ok(())
@@ -246,7 +249,7 @@ fn damage_footer(cluster: &Cluster) -> Result {
 fn compact(world: &World, client: &str) -> Result {
     let status = world.ctl(client, &["endpoint", "status", "--write-out=fields"])?;
     let revision = status.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
-    world.ctl(client, &["compact", "--physical", revision.ok_or("no revision")?]).map(drop)
+    world.ctl(client, &["compact", revision.ok_or("no revision")?]).map(drop)
 }
 
 /// The sealed segment with these bytes, and their offset; ignores segments that are about to be removed.
