@@ -179,8 +179,7 @@ fn seal(world: &World, cluster: &Cluster, members: usize) -> Result {
         world.ctl(client, &["put", key, &value(key)])?;
     }
     compact(world, client)?;
-    let defragment = || cluster.endpoints().split(',').try_for_each(|member| world.ctl(member, &["defrag"]).map(drop));
-    defragment()?;
+    cluster.endpoints().split(',').try_for_each(|member| world.ctl(member, &["defrag"]).map(drop))?;
     for member in 0..members {
         let begin = Instant::now();
         while holder(&cluster.data(member).join("member/store"), &value("b")).is_err() {
@@ -188,8 +187,6 @@ fn seal(world: &World, cluster: &Cluster, members: usize) -> Result {
                 return Err(format!("nothing was sealed: {}", cluster.said(member)));
             }
             std::thread::sleep(Duration::from_millis(20));
-            // The history lets go of the old values a moment after the compaction. Only then is there garbage.
-            defragment()?;
         }
     }
     Ok(())
