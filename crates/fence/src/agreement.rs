@@ -168,7 +168,7 @@ impl Monitor {
 
     fn note(&mut self, subject: Subject, outcome: Outcome) -> Vec<Action> {
         let Some(outcome) = self.findings.note(subject, outcome) else { return Vec::new() };
-        let mut actions = vec![Action::Report(subject, outcome.clone())];
+        let (mut actions, report) = (Vec::new(), Action::Report(subject, outcome.clone()));
         match outcome {
             Outcome::Same(_) => actions.push(Action::SetAgreement(Agreement::Agrees)),
             Outcome::Others(_) => {}
@@ -181,6 +181,8 @@ impl Monitor {
                 self.fence = Some(Fence { majority, is_final });
             }
         }
+        // It comes last, because it may say that this member no longer serves.
+        actions.push(report);
         actions
     }
 
@@ -234,6 +236,16 @@ mod tests {
         assert!(matches!(monitor.resume(), Some(Action::Resume)), "without a write, the keys are not compared again");
         outvote(&mut monitor, Subject::Keys);
         assert!(monitor.fence.is_some());
+    }
+
+    #[test]
+    fn an_outvoted_member_is_reported_only_once_it_is_fenced() {
+        let (mut monitor, outvoted) = (Monitor::default(), Outcome::Outvoted(named([2, 3])));
+        monitor.note(Subject::Keys, outvoted.clone());
+        let actions = monitor.note(Subject::Keys, outvoted);
+        let is_in_order =
+            matches!(actions[..], [Action::HandOver(_), Action::SetAgreement(Agreement::Outvoted), Action::Report(..)]);
+        assert!(is_in_order, "{actions:?}");
     }
 
     #[test]
