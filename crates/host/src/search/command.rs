@@ -145,14 +145,20 @@ fn take_member(start: &mut Start) -> Option<Receiver> {
     is_certain.then_some(Receiver::Container)
 }
 
-/// Whether a command runs a container whose name, image or program is that of a member.
-pub fn runs_container_of_member(arguments: &[String]) -> bool {
+/// Whether a start has settings that only a member has, or runs a container whose name, image or program is a member's.
+pub fn seems_to_run_member(start: &Start) -> bool {
+    let of_container: Vec<&String> = start.arguments.iter().skip_while(|word| !changes_root(word)).collect();
+    // A container's own options have a name too.
+    let has_name = start.variable("ETCD_NAME").is_some() || of_container.is_empty() && start.has_flag("name");
+    let is_of_member =
+        |flag: &String| flag.starts_with("initial-cluster") || flag.starts_with("listen-") && flag.ends_with("-urls");
     let is_volume = |word: &str| word.contains(":/");
     let without_tag =
         |word: &str| word.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(word, |it| it.0).to_owned();
-    let of_container = arguments.iter().skip_while(|word| !changes_root(word));
-    let mut names = of_container.filter(|word| !word.starts_with('-') && !is_volume(word));
-    names.any(|word| member_arguments(&[without_tag(word)]).is_some())
+    let mut names = of_container.into_iter().filter(|word| !word.starts_with('-') && !is_volume(word));
+    has_name
+        || start.settings().keys().any(is_of_member)
+        || names.any(|word| member_arguments(&[without_tag(word)]).is_some())
 }
 
 /// Whether a program runs a command with other files than the machine's.

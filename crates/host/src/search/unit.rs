@@ -6,7 +6,7 @@ use std::path::Path;
 
 use dolmen_flags::file;
 
-use super::command::runs_container_of_member;
+use super::command::seems_to_run_member;
 use super::environment::EnvironmentFile;
 use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
@@ -60,10 +60,9 @@ impl Host {
     /// An enabled service that seems to run a member, and does not read `settings_file`.
     pub(super) fn member_service_without(&self, settings_file: &str) -> Option<String> {
         let is_other_member = |Service { unit, start, environment_files, .. }: Service| {
-            let has_signs = start.settings().contains_key("listen-peer-urls")
-                || start.variable("ETCD_NAME").is_some()
-                || runs_container_of_member(&start.arguments);
-            has_signs && unit.directive("Type") != "oneshot" && !environment_files.iter().any(|it| it == settings_file)
+            seems_to_run_member(&start)
+                && unit.directive("Type") != "oneshot"
+                && !environment_files.iter().any(|it| it == settings_file)
         };
         let mut names = self.service_names().into_iter().filter(|it| it.contains("etcd") && self.is_enabled(it));
         names.find(|name| is_other_member(self.service(name)))

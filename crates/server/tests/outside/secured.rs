@@ -190,8 +190,13 @@ fn a_restore_does_not_take_the_settings_of_a_unit_that_another_has_replaced() {
     machine.write("etc/default/etcd", "ETCD_DATA_DIR=/data");
     let container = "ExecStart=/usr/bin/podman run --name etcd -v /srv/etcd:/data image";
     machine.write("etc/systemd/system/multi-user.target.wants/etcd-member.service", "");
-    let of_image = "ExecStart=/usr/bin/docker run --name=store registry:5000/etcd:v3.5";
-    for unit in [container, of_image, "Environment=ETCD_NAME=m1\nExecStart=/opt/etcd-wrapper"] {
+    for unit in [
+        container,
+        "ExecStart=/usr/bin/docker run --name=store registry:5000/etcd:v3.5",
+        "ExecStart=/usr/bin/docker run --name=store image --listen-client-urls=http://0.0.0.0:2379",
+        "Environment=ETCD_NAME=m1\nExecStart=/opt/etcd-wrapper",
+        "ExecStart=/opt/etcd-wrapper --name=m1",
+    ] {
         machine.write("etc/systemd/system/etcd-member.service", unit);
         machine.run(&restore).exits(2).names("etcd-member.service");
         assert!(!machine.folder.path().join("data").exists());
