@@ -47,7 +47,7 @@ pub const CONSOLE: &str = "console --no-open";
 
 /// The id of a base backup is random.
 const BASE_IDS: &[&str] = &[".id", ".bases.id", ".repositories.base.id"];
-/// The first base is made while the members still publish their attributes, so its size varies too.
+/// The size of the first base varies between runs too.
 const LISTED_BASES: &[&str] = &[".id", ".bases.id", ".bases.bytes"];
 /// Members archive, drill and learn of new backups at times of their own.
 const BACKUP_PROGRESS: &[&str] = &[".repositories.newest", ".repositories.archive", ".repositories.drill"];
