@@ -184,7 +184,8 @@ fn seal(world: &World, cluster: &Cluster, members: usize) -> Result {
         let begin = Instant::now();
         while holder(&cluster.data(member).join("member/store"), &value("b")).is_err() {
             if begin.elapsed() > MENDED {
-                return Err(format!("nothing was sealed: {}", cluster.said(member)));
+                let files = describe(&cluster.data(member).join("member/store"));
+                return Err(format!("nothing was sealed: {files:#?}\n{}", cluster.said(member)));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -260,6 +261,21 @@ fn holder(store: &Path, bytes: &str) -> Result<(PathBuf, usize)> {
         }
     }
     Err(format!("no sealed segment of {} holds {bytes:?}", store.display()))
+}
+
+/// For each file of a store, what [`holder`] looks at.
+fn describe(store: &Path) -> Vec<String> {
+    let describe_file = |path: PathBuf| {
+        let file = std::fs::read(&path).unwrap_or_default();
+        let count = |bytes: &str| file.windows(bytes.len()).filter(|part| *part == bytes.as_bytes()).count();
+        let (is_sealed, values, garbage) = (file.ends_with(b"DOLMENED"), count(&value("b")), count(GARBAGE));
+        format!(
+            "{}: {} bytes, sealed: {is_sealed}, values of b: {values}, old values: {garbage}",
+            path.display(),
+            file.len()
+        )
+    };
+    std::fs::read_dir(store).into_iter().flatten().flatten().map(|entry| describe_file(entry.path())).collect()
 }
 
 /// Flips a bit at the offset `behind` from the beginning of `bytes`, in a file that the running member uses. Returns
