@@ -88,7 +88,11 @@ impl Plan {
             Some(Anchor::BeyondLog) => log.entries.last().map_or(tables_index, |last| last.index),
             None | Some(Anchor::Damaged(_)) => tables_index,
         };
-        let is_end_lost = base.is_end_lost() && !is_cut_off || is_at_position && keys_index > tables_index;
+        // The tree then has pages of later commits, and its last revision may be only a part of a transaction.
+        let is_newer_than_its_entry = matches!(anchor, Some(Anchor::BeyondLog))
+            && log.entries.last().is_some_and(|last| last.index == tables_index);
+        let is_end_lost = base.is_end_lost() && !is_cut_off
+            || is_at_position && (keys_index > tables_index || is_newer_than_its_entry);
         let partly_stored = match anchor {
             // A client may have repeated the tree's last puts, so any entry up to them may be missing from it.
             Some(Anchor::At { put, last }) if is_end_lost && is_at_position => Some(put.min(tables_index + 1)..=last),

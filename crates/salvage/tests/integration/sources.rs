@@ -236,7 +236,7 @@ fn damaged_last_values_are_marked_also_if_no_entry_is_certain_to_have_made_a_rec
 }
 
 #[test]
-fn a_tree_with_newer_leaves_than_its_log_keeps_their_values() {
+fn a_tree_with_newer_leaves_than_its_log_keeps_their_values_and_is_incomplete() {
     let logged = [old_keys(), updates()].concat();
     let newer = [logged.clone(), vec![put("key38", "newer", 0), put("key39", "newer", 0)]].concat();
     let member = aged(&old_keys(), &updates());
@@ -247,6 +247,7 @@ fn a_tree_with_newer_leaves_than_its_log_keeps_their_values() {
     fs::write(member.database(), database).unwrap();
     let (report, keys) = salvage(&member);
     assert_eq!(keys["key39"], "newer", "{report:?}");
+    assert_eq!((report.verdict(), report.doubtful.len()), (Verdict::Incomplete, KEYS), "{report:?}");
 }
 
 #[test]
