@@ -184,8 +184,7 @@ fn seal(world: &World, cluster: &Cluster, members: usize) -> Result {
         let begin = Instant::now();
         while holder(&cluster.data(member).join("member/store"), &value("b")).is_err() {
             if begin.elapsed() > MENDED {
-                let files = describe(&cluster.data(member).join("member/store"));
-                return Err(format!("nothing was sealed: {files:#?}\n{}", cluster.said(member)));
+                return Err(format!("nothing was sealed: {}", cluster.said(member)));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -255,27 +254,16 @@ fn holder(store: &Path, bytes: &str) -> Result<(PathBuf, usize)> {
     for entry in std::fs::read_dir(store).map_err(|error| error.to_string())?.flatten() {
         // It may have been reclaimed in the meantime.
         let Ok(file) = std::fs::read(entry.path()) else { continue };
+        // A search of the ballast would take seconds.
+        if !file.ends_with(b"DOLMENED") {
+            continue;
+        }
         let find = |bytes: &str| file.windows(bytes.len()).position(|part| part == bytes.as_bytes());
-        if let Some(at) = find(bytes).filter(|_| file.ends_with(b"DOLMENED") && find(GARBAGE).is_none()) {
+        if let Some(at) = find(bytes).filter(|_| find(GARBAGE).is_none()) {
             return Ok((entry.path(), at));
         }
     }
     Err(format!("no sealed segment of {} holds {bytes:?}", store.display()))
-}
-
-/// For each file of a store, what [`holder`] looks at.
-fn describe(store: &Path) -> Vec<String> {
-    let describe_file = |path: PathBuf| {
-        let file = std::fs::read(&path).unwrap_or_default();
-        let count = |bytes: &str| file.windows(bytes.len()).filter(|part| *part == bytes.as_bytes()).count();
-        let (is_sealed, values, garbage) = (file.ends_with(b"DOLMENED"), count(&value("b")), count(GARBAGE));
-        format!(
-            "{}: {} bytes, sealed: {is_sealed}, values of b: {values}, old values: {garbage}",
-            path.display(),
-            file.len()
-        )
-    };
-    std::fs::read_dir(store).into_iter().flatten().flatten().map(|entry| describe_file(entry.path())).collect()
 }
 
 /// Flips a bit at the offset `behind` from the beginning of `bytes`, in a file that the running member uses. Returns
