@@ -162,7 +162,9 @@ fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<An
         let has_counted_all = samples.len() - unique <= DENSE_SAMPLES;
         return Ok(has_counted_all.then_some(Anchor::At { put: index, last: index }));
     }
-    if run == later.len() && has_similar_puts(log, log.after(index), &samples[found..])? {
+    // Sparse samples would find similar puts in any long log with a few busy keys.
+    let are_last_few = samples.len() - found < DENSE_SAMPLES;
+    if are_last_few && run == later.len() && has_similar_puts(log, log.after(index), &samples[found..])? {
         return Ok(Some(Anchor::Damaged(samples[found..].iter().map(|it| Bytes::copy_from_slice(&it.key)).collect())));
     }
     let is_last_intact = earlier.last().is_some_and(|id| records[*id].condition == Condition::Intact);

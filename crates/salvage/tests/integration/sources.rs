@@ -236,6 +236,13 @@ fn damaged_last_values_are_marked_also_if_no_entry_is_certain_to_have_made_a_rec
 }
 
 #[test]
+fn busy_keys_in_a_log_that_ends_long_before_the_database_show_no_damaged_value() {
+    let beats: Vec<Request> = (0..300).map(|number| put("heartbeat", &format!("beat {number:03}"), 0)).collect();
+    let (report, keys) = salvage(&Member::new(&beats, &beats[..230]));
+    assert_eq!((&keys["heartbeat"][..], doubts(&report)), ("beat 299", vec![]), "{report:?}");
+}
+
+#[test]
 fn a_tree_with_newer_leaves_than_its_log_keeps_their_values_and_is_incomplete() {
     let logged = [old_keys(), updates()].concat();
     let newer = [logged.clone(), vec![put("key38", "newer", 0), put("key39", "newer", 0)]].concat();
