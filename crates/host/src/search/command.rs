@@ -145,20 +145,27 @@ fn take_member(start: &mut Start) -> Option<Receiver> {
     is_certain.then_some(Receiver::Container)
 }
 
-/// Whether a start has settings that only a member has, or runs a container whose name, image or program is a member's.
+/// Whether a start has settings that only a member has, or runs a container that may be one.
 pub fn seems_to_run_member(start: &Start) -> bool {
     let of_container: Vec<&String> = start.arguments.iter().skip_while(|word| !changes_root(word)).collect();
     // A container's own options have a name too.
     let has_name = start.variable("ETCD_NAME").is_some() || of_container.is_empty() && start.has_flag("name");
     let is_of_member =
         |flag: &String| flag.starts_with("initial-cluster") || flag.starts_with("listen-") && flag.ends_with("-urls");
-    let is_volume = |word: &str| word.contains(":/");
-    let without_tag =
-        |word: &str| word.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(word, |it| it.0).to_owned();
-    let mut names = of_container.into_iter().filter(|word| !word.starts_with('-') && !is_volume(word));
+    // These commands do not show what they run.
+    let is_opaque = of_container.iter().any(|word| ["compose", "start"].contains(&word.as_str()));
     has_name
         || start.settings().keys().any(is_of_member)
-        || names.any(|word| member_arguments(&[without_tag(word)]).is_some())
+        || is_opaque
+        || of_container.iter().any(|word| names_member(word))
+}
+
+/// Whether a word of a container's command is a member's name, image or program.
+fn names_member(word: &str) -> bool {
+    let word = word.trim_start_matches("--name=");
+    let is_volume = word.contains(":/");
+    let without_tag = file_name(word).split([':', '@']).next().unwrap_or_default();
+    !word.starts_with('-') && !is_volume && member_arguments(&[without_tag.to_owned()]).is_some()
 }
 
 /// Whether a program runs a command with other files than the machine's.

@@ -194,6 +194,10 @@ fn a_restore_does_not_take_the_settings_of_a_unit_that_another_has_replaced() {
         container,
         "ExecStart=/usr/bin/docker run --name=store registry:5000/etcd:v3.5",
         "ExecStart=/usr/bin/docker run --name=store image --listen-client-urls=http://0.0.0.0:2379",
+        "ExecStart=/usr/bin/docker run --name=store tools/etcd@sha256:0123",
+        "ExecStart=/usr/bin/docker run --name=etcd image",
+        "ExecStart=/usr/bin/docker compose -f /opt/store.yml up",
+        "ExecStart=/usr/bin/docker start -a store",
         "Environment=ETCD_NAME=m1\nExecStart=/opt/etcd-wrapper",
         "ExecStart=/opt/etcd-wrapper --name=m1",
     ] {
