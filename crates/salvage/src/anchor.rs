@@ -48,8 +48,9 @@ pub(crate) fn find(records: &Records, base: &Base<'_>, log: &Log) -> Result<Opti
     let mut put = None;
     if base.state.revision == Some(base.revision) {
         // The tables say where the base stands, so an earlier entry with the same value is just an earlier write.
+        // Before lost entries, it may be the only one that is left.
         let stored = records.key_value(base.earlier[at])?;
-        put = first_write(log, log.up_to(base.state.position.index.get()).iter().rev(), |it| it.may_put(&stored))?;
+        put = first_write(log, log.run_up_to(base.state.position.index.get()).iter().rev(), |it| it.may_put(&stored))?;
     }
     let put = match put {
         Some(put) => put,
