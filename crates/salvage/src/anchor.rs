@@ -143,7 +143,14 @@ fn align(records: &Records, earlier: &[RecordId], log: &Log) -> Result<Option<An
         let is_same = |other: &&KeyValue| other.key == samples[*at].key && other.value == samples[*at].value;
         matches[*at].len() == 1 && samples.iter().filter(is_same).count() == 1
     };
-    let Some(unique) = (0..samples.len()).rfind(is_unique) else { return Ok(None) };
+    // If the log lacks the values right before it, it may lack this one too, and have only an earlier write of it.
+    let follows_lost_entries = |at: usize| match &matches[..at] {
+        [earlier @ .., one, next] => one.is_empty() && next.is_empty() && earlier.iter().any(|it| !it.is_empty()),
+        _ => false,
+    };
+    let Some(unique) = (0..samples.len()).rfind(|at| is_unique(at) && !follows_lost_entries(*at)) else {
+        return Ok(None);
+    };
     let mut index = matches[unique][0];
     let has_earlier_match = matches[..unique].iter().flatten().any(|earlier| *earlier < index);
     let later = log.after(index);
