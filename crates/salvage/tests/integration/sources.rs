@@ -243,6 +243,16 @@ fn busy_keys_in_a_log_that_ends_long_before_the_database_show_no_damaged_value()
 }
 
 #[test]
+fn a_log_that_is_cut_after_a_put_of_the_last_value_does_not_overwrite_the_tree() {
+    let before_cut = [updates(), vec![put("status", "the same", 0), put("key05", "older", 0)]].concat();
+    let after_cut = vec![put("key05", "newer", 0), put("key06", "newer", 0), put("status", "the same", 0)];
+    let stored = [old_keys(), before_cut.clone(), after_cut].concat();
+    let logged = [vec![Request::default(); KEYS], before_cut].concat();
+    let (report, keys) = salvage(&Member::new(&stored, &logged));
+    assert_eq!((&keys["key05"][..], report.revision), ("newer", stored.len() as i64 + 1), "{report:?}");
+}
+
+#[test]
 fn a_tree_with_newer_leaves_than_its_log_keeps_their_values_and_is_incomplete() {
     let logged = [old_keys(), updates()].concat();
     let newer = [logged.clone(), vec![put("key38", "newer", 0), put("key39", "newer", 0)]].concat();
