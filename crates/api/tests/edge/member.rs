@@ -89,6 +89,8 @@ impl TestMember {
             bootstrap: Bootstrap::New { members: vec![member] },
             machine: dolmen_machine::Config {
                 log: dolmen_revlog::Options { segment_bytes: 1 << 20, history_bytes, ..Default::default() },
+                // With the default of 0, the history would expire about a second after its compaction.
+                history_keep_millis: 24 * 60 * 60 * 1000,
                 ..Default::default()
             },
             wal: dolmen_wal::WalOptions { segment_bytes: 1 << 20 },
