@@ -119,6 +119,7 @@ export async function startCluster({ size = 1, etcd = false, flags = [], adverti
     },
     stop: () => members.forEach((member) => member.kill()),
   };
-  await until("a leader", cluster.leader);
+  // A majority can have a leader before the other members listen.
+  await until("a read from every member", () => Promise.all(members.map((member) => cluster.get("/", member))));
   return cluster;
 }
