@@ -56,7 +56,22 @@ pub fn test(server: &Path) -> Result {
     for (test, why) in text.lines().filter_map(|line| line.split_once(" - ")?.1.split_once(" # SKIP")) {
         run::skip(test, why.trim());
     }
-    if output.status.success() && total("# pass ") > 0 { Ok(()) } else { Err("the console's tests failed".into()) }
+    if output.status.success() && total("# pass ") > 0 {
+        return Ok(());
+    }
+    Err(format!("the console's tests failed: {}", first_cause(&text).as_deref().unwrap_or("no test has an error")))
+}
+
+/// The first test or suite in a TAP report that failed by itself, and its error, in one line for the summary.
+/// A suite whose set-up fails is reported only after all the tests that were cancelled because of it.
+fn first_cause(report: &str) -> Option<String> {
+    report.split("not ok ").skip(1).find_map(|failure| {
+        let (name, details) = failure.split_once(" - ")?.1.split_once('\n')?;
+        let (kind, error) = details.split_once("failureType: ")?.1.split_once("error: ")?;
+        let lines = error.trim_start_matches("|-").lines().map(str::trim);
+        let error: Vec<&str> = lines.take_while(|line| !line.starts_with("code: ") && *line != "...").collect();
+        (!kind.contains("cancelledByParent")).then(|| format!("{name}: {}", error.join(" ").trim()))
+    })
 }
 
 fn screenshots(server: &Path) -> Result {
@@ -93,4 +108,36 @@ fn node(server: &Path) -> Command {
     let mut command = Command::new("node");
     command.current_dir(run::root().join(TESTS)).env("DOLMEN", std::path::absolute(server).unwrap_or(server.into()));
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_of_cancelled_tests_is_the_error_of_their_suite() {
+        let report = |error: &str| {
+            format!(
+                "    not ok 1 - a page loads
+      ---
+      failureType: 'cancelledByParent'
+      error: 'test did not finish before its parent and was cancelled'
+      code: 'ERR_TEST_FAILURE'
+      ...
+not ok 1 - on three members
+  ---
+  failureType: 'hookFailed'
+  error: {error}
+  code: 'ERR_TEST_FAILURE'
+  ...
+"
+            )
+        };
+        assert_eq!(first_cause(&report("'fetch failed'")).unwrap(), "on three members: 'fetch failed'");
+        assert_eq!(
+            first_cause(&report("|-\n    timed out\n    waiting")).unwrap(),
+            "on three members: timed out waiting"
+        );
+        assert_eq!(first_cause("ok 1 - a page loads\n"), None);
+    }
 }
