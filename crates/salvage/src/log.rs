@@ -17,6 +17,9 @@ use crate::{Error, Progress, Step};
 /// No real log has an index above this, and sums of such indexes do not overflow.
 pub(crate) const MAX_INDEX: u64 = 1 << 62;
 
+/// The smallest unit that a disk writes.
+const SECTOR_BYTES: usize = 512;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoggedEntry {
     pub index: u64,
@@ -37,7 +40,7 @@ pub(crate) struct Log {
     pub commit: u64,
     /// Whether its last bytes are no whole record.
     pub has_torn_end: bool,
-    /// Whether it ends before the position in the slots.
+    /// Whether it ends before the position in the slots, or its last file is empty or ends within a record.
     pub is_cut_short: bool,
     /// The highest index that has existed and may not be readable; 0 if there is no sign of one.
     pub lost_end: u64,
@@ -83,7 +86,9 @@ impl Log {
                 log.take(piece, file, &bytes);
             });
             log.exists |= valid_bytes > 0;
-            // The last segment is allocated in advance, so one that ends with a record was cut.
+            // The last segment is allocated in advance, so zeros follow a torn write.
+            log.is_cut_short = bytes.is_empty() || log.has_torn_end && !bytes.ends_with(&[0; SECTOR_BYTES]);
+            // One that ends with a whole record was cut too, but perhaps by etcd, which repairs a torn write that way.
             log.has_torn_end |= valid_bytes == bytes.len() as u64;
             if is_damaged || valid_bytes == 0 {
                 log.damaged_files.push(path);
@@ -96,8 +101,8 @@ impl Log {
         }
         if let Some(synced) = synced {
             log.is_foreign |= log.owner.is_some_and(|owner| owner != synced.owner);
-            log.is_cut_short = end < Some((synced.seq, synced.offset));
-            if log.is_cut_short {
+            if end < Some((synced.seq, synced.offset)) {
+                log.is_cut_short = true;
                 log.lost_end = log.lost_end.max(synced.index.get().min(MAX_INDEX));
             }
         }

@@ -203,7 +203,8 @@ pub enum Loss {
     Log,
     /// The log is that of another member, or of another history.
     ForeignLog,
-    /// The log lacks a position that the slots or etcd's database have: it is cut short, an older copy, or another one.
+    /// The log's last file ends within a record, or the log lacks a position that the slots or etcd's database have.
+    /// So it is cut short, an older copy, or another one.
     IncompleteLog,
     /// These entries are needed, and cannot be read.
     Entries(RangeInclusive<u64>),

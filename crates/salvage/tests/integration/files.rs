@@ -5,7 +5,7 @@ use std::fs;
 use dolmen_salvage::Loss;
 
 use crate::evidence::puts;
-use crate::member::{Member, edit, entries};
+use crate::member::{Member, edit, entries, find};
 use crate::sources::aged;
 
 #[test]
@@ -16,6 +16,25 @@ fn a_log_that_ends_before_the_database_has_lost_its_end() {
     // A hard state after the last entry shows that only that entry is lost, and the database has it.
     let report = Member::with_log(&stored, &[(entries(1, 2, &stored[..4]), 5)]).salvage();
     assert!(report.is_exact(), "{report:?}");
+}
+
+#[test]
+fn a_file_that_ends_within_a_record_is_no_torn_write() {
+    let logged = [puts("key"), puts("late")].concat();
+    let member = Member::with_log(&logged[..3], &[(entries(1, 2, &logged[..5]), 5), (entries(6, 2, &logged[5..]), 10)]);
+    let end = find(&fs::read(member.segment()).unwrap(), "late").unwrap();
+
+    edit(&member.segment(), |bytes| bytes[end..].fill(0));
+    let report = member.salvage();
+    assert!(report.is_exact() && report.keys == 5, "{report:?}");
+
+    edit(&member.segment(), |bytes| bytes.truncate(end));
+    let report = member.salvage();
+    assert!(report.losses == [Loss::IncompleteLog] && report.keys == 5, "{report:?}");
+
+    let member = Member::new(&logged, &logged);
+    fs::write(member.path("wal/0000000000000001-000000000000000b.wal"), "").unwrap();
+    assert_eq!(member.salvage().losses, [Loss::IncompleteLog]);
 }
 
 #[test]
