@@ -190,12 +190,13 @@ impl Host {
 
     /// The service's `ETCDCTL_` variables take precedence; Kubespray sets some.
     fn cluster_of_service(&self, source: &str, service: Service) -> Cluster {
+        let other_service = self.other_member_service(&service, source);
         let Service { unit, mut start, mut mistakes, doubts, .. } = service;
         if member_arguments(&start.arguments).is_some() {
             let named = unit.directive("WorkingDirectory").trim_start_matches('-');
             start.working_dir.get_or_insert_with(|| if named.is_empty() { "/" } else { named }.to_owned());
         }
-        let mut member = self.member(source, &start);
+        let mut member = Local { other_service, ..self.member(source, &start) };
         for variable in &start.variables {
             let intended = variable.flag("ETCD_").and_then(|name| intended_flag(&name));
             if let Some(flag) = intended.filter(|flag| !member.flags.contains_key(*flag)) {
@@ -205,10 +206,6 @@ impl Host {
             }
         }
         self.resolve_paths(&mut member, &unit);
-        // During a migration, Dolmen's unit is set up before it is enabled.
-        if unit.name != "dolmen" && !self.is_enabled(&unit.name) {
-            member.replaced_by = self.member_service_without(source);
-        }
         if unit.name == "dolmen" && !member.unresolved.iter().any(|flag| flag == "data-dir") {
             member.flags.entry("data-dir".to_owned()).or_insert_with(|| self.path("/var/lib/dolmen"));
         }

@@ -37,7 +37,8 @@ impl Host {
             .filter(|file| is_trusted(file) && super::pod::runs_member(file))
             .filter_map(|file| self.static_pod(&file).ok());
         let mut found: Vec<(Rank, Cluster)> = pods.map(|pod| (Rank::Wanted, pod)).collect();
-        found.extend(self.service_names().iter().filter_map(|name| self.of_service(name)));
+        let services = self.service_names().into_iter().filter(|name| !name.ends_with('@'));
+        found.extend(services.filter_map(|name| self.of_service(&name)));
         if self.root.is_empty() {
             let units: Vec<String> =
                 found.iter().filter_map(|(_, it)| Some(it.member.as_ref()?.unit()?.name.clone())).collect();

@@ -222,6 +222,63 @@ fn a_restore_does_not_take_the_settings_of_a_unit_that_another_has_replaced() {
 }
 
 #[test]
+fn a_restore_does_not_take_an_unused_unit_for_the_disabled_member() {
+    let source = Machine::start(1, &[]);
+    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
+    let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
+    let (enable, debian) =
+        ("etc/systemd/system/multi-user.target.wants/etcd.service", "EnvironmentFile=-/etc/default/etcd");
+    let with_packages = |settings: &str| {
+        let machine = Machine::without_member();
+        let etcd = format!("Environment=ETCD_DATA_DIR=/packaged\n{debian}\nExecStart=/usr/bin/etcd");
+        machine.write("lib/systemd/system/etcd.service", &etcd);
+        machine.write("lib/systemd/system/dolmen.service", "ExecStart=/usr/bin/dolmen serve");
+        machine.write("lib/systemd/system/etcd-member.service", "Environment=ETCD_NAME=m\nExecStart=/lib/etcd-wrapper");
+        machine.write("etc/default/etcd", settings);
+        machine
+    };
+    let refuses = |machine: &Machine, unit: &str| {
+        machine.run(&restore).exits(2).names(unit);
+        assert!(["packaged", "data", "var"].iter().all(|name| !machine.folder.path().join(name).exists()));
+    };
+    for (name, unit) in [
+        ("etcd3.service", "ExecStart=/usr/bin/dolmen serve --data-dir=/data"),
+        ("etcd3.service", &format!("{debian}\nExecStart=/usr/bin/etcd --data-dir=/data")),
+        ("store.service", "Environment=ETCD_DATA_DIR=/data\nExecStart=/usr/bin/etcd"),
+        ("store.service", "ExecStart=/usr/bin/etcd --data-dir=/data --listen-client-urls=http://127.0.0.1:12379"),
+        ("etcd@.service", "EnvironmentFile=/etc/etcd/%i.env\nExecStart=/usr/bin/etcd"),
+        ("etcd-docker.service", "ExecStart=/usr/bin/docker start -a store"),
+    ] {
+        let (edited, enabled) = (with_packages("ETCD_NAME=old"), with_packages(""));
+        enabled.write(enable, "");
+        for machine in [with_packages(""), edited, enabled] {
+            machine.write(&format!("etc/systemd/system/{name}"), unit);
+            refuses(&machine, name);
+        }
+    }
+
+    // The archive's unit is copied to where administrators write theirs.
+    let machine = with_packages("");
+    machine.write("etc/systemd/system/dolmen.service", "ExecStart=/usr/bin/dolmen serve");
+    machine.write("etc/systemd/system/etcd.service", "ExecStart=/usr/bin/dolmen serve --data-dir=/data");
+    refuses(&machine, "etcd.service");
+
+    // Units that nobody has set up, and masked ones, leave no choice. Nor does any beside an enabled member.
+    let plan = format!("{restore} --plan");
+    with_packages("").run(&plan).ok().names("packaged");
+    let machine = with_packages("ETCD_NAME=m1");
+    machine.write("lib/systemd/system/etcd2.service", "ExecStart=/usr/bin/etcd --data-dir=/data");
+    let mask = machine.folder.path().join("etc/systemd/system/etcd2.service");
+    machine.write("etc/systemd/system/dolmen.service", "ExecStart=/usr/bin/dolmen serve");
+    std::os::unix::fs::symlink("/dev/null", &mask).expect("a link");
+    machine.run(&plan).ok().names("packaged");
+    std::fs::remove_file(mask).expect("a link");
+    machine.write(enable, "");
+    machine.run(&restore).ok();
+    assert!(machine.folder.path().join("packaged/member/snap/db").exists());
+}
+
+#[test]
 fn local_reads_values_of_several_lines_and_writes_nothing_on_uncertain_settings() {
     let source = Machine::start(1, &[]);
     source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();

@@ -25,10 +25,10 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
             .hint("run `dolmen doctor`, or give the settings as flags in place of --local"));
     };
     connect::require_certain(&member)?;
-    if let Some(unit) = member.replaced_by.as_deref().map(escape::name) {
-        let problem = format!("no enabled unit uses {}, and {unit}.service may run another member", member.source);
+    if let Some(unit) = member.other_service.as_deref().map(escape::name) {
+        let problem = format!("one is set up in {}, and {unit}.service may run another", member.source);
         return Err(Failure::new(2, format!("--local: cannot tell which is the member: {problem}"))
-            .hint("give the member's settings as flags in place of --local, or enable its unit"));
+            .hint("give the member's settings as flags in place of --local"));
     }
     if let Some(flag) = MEMBER_FLAGS.into_iter().find(|flag| !call.changed(flag) && is_unknown(&member, flag)) {
         return Err(Failure::new(2, format!("--local: {} does not tell the member's --{flag}", member.source))
