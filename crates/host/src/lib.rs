@@ -4,6 +4,7 @@
 //! * [`search()`] lists the local clusters. Each [`Cluster`] has a [`Connection`], and a [`Local`] if a member is set up
 //!   here. `search.rs` knows the installers; `search/unit.rs`, `search/pod.rs` and `search/others.rs` read services,
 //!   static pods and processes, and `search/environment.rs` the environment files of services.
+//!   `search/leftover.rs` decides whether a unit may be left over beside the real member.
 //! * [`shadow_record`] writes and checks the records by which a shadow is found.
 //! * [`start_failure`] names the reasons that a member logs when it cannot start.
 //! * [`processes`], [`sockets`], [`systemd`] and [`certificates`] are what the search shares with doctor.

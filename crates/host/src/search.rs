@@ -6,6 +6,7 @@
 mod command;
 mod connection;
 mod environment;
+mod leftover;
 mod others;
 mod pod;
 mod script;
@@ -59,6 +60,7 @@ impl Host {
         }
         for member in found.iter_mut().flatten().filter_map(|cluster| cluster.member.as_mut()) {
             member.api_server = self.api_server();
+            member.other_service = self.other_member_service(member);
         }
         found
     }
@@ -190,13 +192,12 @@ impl Host {
 
     /// The service's `ETCDCTL_` variables take precedence; Kubespray sets some.
     fn cluster_of_service(&self, source: &str, service: Service) -> Cluster {
-        let other_service = self.other_member_service(&service, source);
         let Service { unit, mut start, mut mistakes, doubts, .. } = service;
         if member_arguments(&start.arguments).is_some() {
             let named = unit.directive("WorkingDirectory").trim_start_matches('-');
             start.working_dir.get_or_insert_with(|| if named.is_empty() { "/" } else { named }.to_owned());
         }
-        let mut member = Local { other_service, ..self.member(source, &start) };
+        let mut member = self.member(source, &start);
         for variable in &start.variables {
             let intended = variable.flag("ETCD_").and_then(|name| intended_flag(&name));
             if let Some(flag) = intended.filter(|flag| !member.flags.contains_key(*flag)) {

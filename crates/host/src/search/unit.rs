@@ -6,11 +6,9 @@ use std::path::Path;
 
 use dolmen_flags::file;
 
-use super::command::seems_to_run_member;
 use super::environment::EnvironmentFile;
 use super::settings::{Start, Variable};
 use super::{Host, is_trusted};
-use crate::processes::member_arguments;
 use crate::setup::CREDENTIALS;
 use crate::{Mistake, Unit, UnitState};
 
@@ -59,27 +57,13 @@ impl Host {
         self.existing(&format!("{ENABLED}/{name}.service")).is_some()
     }
 
-    fn is_masked(&self, name: &str) -> bool {
+    pub(super) fn is_masked(&self, name: &str) -> bool {
         let link = std::fs::read_link(self.path(&format!("/etc/systemd/system/{name}.service")));
         link.is_ok_and(|target| target == Path::new("/dev/null"))
     }
 
-    /// A service that may run the machine's real member in place of `found`, whose settings are in `settings_file`.
-    /// It need not be enabled, because a member is disabled for its restore.
-    pub(super) fn other_member_service(&self, found: &Service, settings_file: &str) -> Option<String> {
-        let name = &found.unit.name;
-        // A migration sets up Dolmen's unit before it is enabled, and leaves etcd's behind.
-        if found.is_configured() && (name == "dolmen" || self.is_enabled(name)) {
-            return None;
-        }
-        let is_other_member = |other: Service| {
-            let shares_settings = other.environment_files.iter().any(|file| file == settings_file);
-            let runs_member = member_arguments(&other.start.arguments).is_some()
-                || other.unit.name.contains("etcd") && seems_to_run_member(&other.start) && !shares_settings;
-            runs_member && other.is_configured() && other.unit.directive("Type") != "oneshot"
-        };
-        let mut others = self.service_names().into_iter().filter(|other| other != name && !self.is_masked(other));
-        others.find(|other| is_other_member(self.service(other)))
+    pub(super) fn has_timer(&self, name: &str) -> bool {
+        UNIT_DIRS.iter().any(|dir| self.existing(&format!("{dir}/{name}.timer")).is_some())
     }
 
     /// The unit and its drop-ins, in the order in which they apply.
@@ -235,20 +219,6 @@ impl Host {
 }
 
 impl Service {
-    /// Whether it has more than the default settings of a package, which may be installed only for its tools.
-    fn is_configured(&self) -> bool {
-        let is_packaged = |file: &str| file.contains("/lib/systemd/");
-        let is_own = |Variable { name, file, .. }: &Variable| {
-            name.starts_with("ETCD_") && (name.ends_with("_URLS") || !is_packaged(file))
-        };
-        let has_own_command = match member_arguments(&self.start.arguments) {
-            // The settings of a template's instances are not known.
-            Some(arguments) => !arguments.is_empty() || self.unit.name.ends_with('@'),
-            None => !is_packaged(&self.start.file),
-        };
-        has_own_command || self.start.variables.iter().any(is_own)
-    }
-
     /// Records why one of its files cannot be read.
     fn or_incomplete<T: Default>(&mut self, content: Result<T, String>) -> T {
         self.is_incomplete |= content.is_err();

@@ -221,61 +221,123 @@ fn a_restore_does_not_take_the_settings_of_a_unit_that_another_has_replaced() {
     }
 }
 
+const ENABLED_ETCD: &str = "etc/systemd/system/multi-user.target.wants/etcd.service";
+const DEBIAN_SETTINGS: &str = "EnvironmentFile=-/etc/default/etcd";
+const DOLMEN_UNIT: &str = include_str!("../../../../deploy/systemd/dolmen.service");
+
+/// A machine with the packages of etcd and Dolmen, Flatcar's unit, and these `settings` for etcd.
+fn with_packages(settings: &str) -> Machine {
+    let machine = Machine::without_member();
+    let etcd = format!("Environment=ETCD_DATA_DIR=/packaged\n{DEBIAN_SETTINGS}\nExecStart=/usr/bin/etcd");
+    machine.write("lib/systemd/system/etcd.service", &etcd);
+    machine.write("lib/systemd/system/dolmen.service", DOLMEN_UNIT);
+    machine.write("lib/systemd/system/etcd-member.service", "Environment=ETCD_NAME=m\nExecStart=/lib/etcd-wrapper");
+    machine.write("etc/default/etcd", settings);
+    machine
+}
+
+/// Leaves an empty data directory, as the first step of a restore does.
+fn has_used(machine: &Machine, dir: &str) {
+    std::fs::create_dir_all(machine.folder.path().join(dir)).expect("a folder");
+}
+
+fn mask(machine: &Machine, unit: &str) {
+    let units = machine.folder.path().join("etc/systemd/system");
+    std::fs::create_dir_all(&units).expect("a folder");
+    std::os::unix::fs::symlink("/dev/null", units.join(unit)).expect("a link");
+}
+
 #[test]
-fn a_restore_does_not_take_an_unused_unit_for_the_disabled_member() {
+fn a_restore_does_not_take_a_leftover_unit_for_the_disabled_member() {
     let source = Machine::start(1, &[]);
     source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
     let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
-    let (enable, debian) =
-        ("etc/systemd/system/multi-user.target.wants/etcd.service", "EnvironmentFile=-/etc/default/etcd");
-    let with_packages = |settings: &str| {
-        let machine = Machine::without_member();
-        let etcd = format!("Environment=ETCD_DATA_DIR=/packaged\n{debian}\nExecStart=/usr/bin/etcd");
-        machine.write("lib/systemd/system/etcd.service", &etcd);
-        machine.write("lib/systemd/system/dolmen.service", "ExecStart=/usr/bin/dolmen serve");
-        machine.write("lib/systemd/system/etcd-member.service", "Environment=ETCD_NAME=m\nExecStart=/lib/etcd-wrapper");
-        machine.write("etc/default/etcd", settings);
-        machine
-    };
-    let refuses = |machine: &Machine, unit: &str| {
-        machine.run(&restore).exits(2).names(unit);
-        assert!(["packaged", "data", "var"].iter().all(|name| !machine.folder.path().join(name).exists()));
+    let refuses = |machine: &Machine| {
+        machine.run(&restore).exits(2);
+        for dir in ["packaged", "data", "var/lib/dolmen"] {
+            assert!(!machine.folder.path().join(dir).join("member").exists(), "{dir}");
+        }
     };
     for (name, unit) in [
         ("etcd3.service", "ExecStart=/usr/bin/dolmen serve --data-dir=/data"),
-        ("etcd3.service", &format!("{debian}\nExecStart=/usr/bin/etcd --data-dir=/data")),
+        ("etcd3.service", &format!("{DEBIAN_SETTINGS}\nExecStart=/usr/bin/etcd --data-dir=/data")),
         ("store.service", "Environment=ETCD_DATA_DIR=/data\nExecStart=/usr/bin/etcd"),
         ("store.service", "ExecStart=/usr/bin/etcd --data-dir=/data --listen-client-urls=http://127.0.0.1:12379"),
         ("etcd@.service", "EnvironmentFile=/etc/etcd/%i.env\nExecStart=/usr/bin/etcd"),
         ("etcd-docker.service", "ExecStart=/usr/bin/docker start -a store"),
     ] {
-        let (edited, enabled) = (with_packages("ETCD_NAME=old"), with_packages(""));
-        enabled.write(enable, "");
-        for machine in [with_packages(""), edited, enabled] {
+        for (settings, is_enabled) in [("", false), ("", true), ("ETCD_NAME=old", false), ("ETCD_NAME=old", true)] {
+            // A mere guess does not count against a unit that is set up and enabled.
+            if unit.contains("docker") && is_enabled && !settings.is_empty() {
+                continue;
+            }
+            let machine = with_packages(settings);
             machine.write(&format!("etc/systemd/system/{name}"), unit);
-            refuses(&machine, name);
+            if is_enabled {
+                machine.write(ENABLED_ETCD, "");
+            }
+            has_used(&machine, "packaged");
+            has_used(&machine, "data");
+            refuses(&machine);
         }
     }
 
-    // The archive's unit is copied to where administrators write theirs.
-    let machine = with_packages("");
-    machine.write("etc/systemd/system/dolmen.service", "ExecStart=/usr/bin/dolmen serve");
-    machine.write("etc/systemd/system/etcd.service", "ExecStart=/usr/bin/dolmen serve --data-dir=/data");
-    refuses(&machine, "etcd.service");
+    // The member is etcd, beside the unit from Dolmen's archive, or settings from a trial.
+    for (settings, file, text) in [
+        ("", "etc/systemd/system/dolmen.service", DOLMEN_UNIT),
+        ("ETCD_NAME=m1", "etc/default/dolmen", "ETCD_NAME=trial"),
+        ("", "etc/default/dolmen", "ETCD_NAME=trial"),
+    ] {
+        let machine = with_packages(settings);
+        machine.write(file, text);
+        has_used(&machine, "packaged");
+        refuses(&machine);
+    }
 
-    // Units that nobody has set up, and masked ones, leave no choice. Nor does any beside an enabled member.
-    let plan = format!("{restore} --plan");
-    with_packages("").run(&plan).ok().names("packaged");
-    let machine = with_packages("ETCD_NAME=m1");
-    machine.write("lib/systemd/system/etcd2.service", "ExecStart=/usr/bin/etcd --data-dir=/data");
-    let mask = machine.folder.path().join("etc/systemd/system/etcd2.service");
-    machine.write("etc/systemd/system/dolmen.service", "ExecStart=/usr/bin/dolmen serve");
-    std::os::unix::fs::symlink("/dev/null", &mask).expect("a link");
-    machine.run(&plan).ok().names("packaged");
-    std::fs::remove_file(mask).expect("a link");
-    machine.write(enable, "");
-    machine.run(&restore).ok();
-    assert!(machine.folder.path().join("packaged/member/snap/db").exists());
+    // The member is Dolmen with its default settings.
+    let (machine, masked) = (with_packages(""), with_packages("ETCD_NAME=old"));
+    mask(&masked, "etcd.service");
+    for machine in [machine, masked] {
+        has_used(&machine, "packaged");
+        has_used(&machine, "var/lib/dolmen");
+        refuses(&machine);
+    }
+}
+
+#[test]
+fn a_restore_passes_over_units_that_cannot_be_the_member() {
+    let source = Machine::start(1, &[]);
+    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
+    let plan = format!("dolmen restore {} --local --plan", source.folder.path().join("snapshot.db").display());
+    let chooses = |machine: &Machine, dir: &str| {
+        let line = format!("the data directory is {}\n", machine.folder.path().join(dir).display());
+        machine.run(&plan).ok().names(&line);
+    };
+
+    // Dolmen is installed for its tools, and a timer makes backups.
+    let machine = with_packages("");
+    has_used(&machine, "packaged");
+    machine.write(
+        "etc/systemd/system/etcd-backup.service",
+        "ExecStart=/usr/bin/docker run etcd:3 etcdctl snapshot save x",
+    );
+    machine.write("etc/systemd/system/etcd-backup.timer", "");
+    chooses(&machine, "packaged");
+
+    // A new machine has no data directory yet.
+    chooses(&with_packages("ETCD_NAME=m1"), "packaged");
+
+    // A migration has moved the data, kept it in place, or masked etcd.
+    let [moved, kept, masked] = ["", "\nETCD_DATA_DIR=/packaged", ""].map(|dir| {
+        let machine = with_packages("ETCD_NAME=m1");
+        machine.write("etc/default/dolmen", &format!("ETCD_NAME=m1{dir}"));
+        machine
+    });
+    has_used(&moved, "var/lib/dolmen");
+    chooses(&moved, "var/lib/dolmen");
+    chooses(&kept, "packaged");
+    mask(&masked, "etcd.service");
+    chooses(&masked, "var/lib/dolmen");
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
     if let Some(unit) = member.other_service.as_deref().map(escape::name) {
         let problem = format!("one is set up in {}, and {unit}.service may run another", member.source);
         return Err(Failure::new(2, format!("--local: cannot tell which is the member: {problem}"))
-            .hint("give the member's settings as flags in place of --local"));
+            .hint("in place of --local, give the member's --name, --data-dir, --initial-cluster and --initial-advertise-peer-urls"));
     }
     if let Some(flag) = MEMBER_FLAGS.into_iter().find(|flag| !call.changed(flag) && is_unknown(&member, flag)) {
         return Err(Failure::new(2, format!("--local: {} does not tell the member's --{flag}", member.source))
