@@ -4,7 +4,7 @@
 //! * [`search()`] lists the local clusters. Each [`Cluster`] has a [`Connection`], and a [`Local`] if a member is set up
 //!   here. `search.rs` knows the installers; `search/unit.rs`, `search/pod.rs` and `search/others.rs` read services,
 //!   static pods and processes, and `search/environment.rs` the environment files of services.
-//!   `search/leftover.rs` decides whether a unit may be left over beside the real member.
+//! * [`other_member_service`] says whether a unit may be left over beside the real member (`search/leftover.rs`).
 //! * [`shadow_record`] writes and checks the records by which a shadow is found.
 //! * [`start_failure`] names the reasons that a member logs when it cannot start.
 //! * [`processes`], [`sockets`], [`systemd`] and [`certificates`] are what the search shares with doctor.
@@ -34,6 +34,6 @@ pub mod start_failure;
 pub mod systemd;
 
 pub use self::cluster::{Cluster, Connection};
-pub use self::search::search;
+pub use self::search::{other_member_service, search};
 pub use self::setup::{ApiServer, HttpProbe, Local, Mistake, Pod, Supervisor, Unit, host_root};
 pub use self::systemd::UnitState;

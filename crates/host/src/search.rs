@@ -41,6 +41,12 @@ pub fn search() -> Vec<Result<Cluster, String>> {
     Host { root: host_root() }.search()
 }
 
+/// Another service that may run the machine's real member, so that `member`, a result of [`search`], may be left over.
+/// It reads every unit, and looks for the data directories.
+pub fn other_member_service(member: &Local) -> Option<String> {
+    Host { root: host_root() }.other_member_service(member)
+}
+
 struct Host {
     root: String,
 }
@@ -60,7 +66,6 @@ impl Host {
         }
         for member in found.iter_mut().flatten().filter_map(|cluster| cluster.member.as_mut()) {
             member.api_server = self.api_server();
-            member.other_service = self.other_member_service(member);
         }
         found
     }

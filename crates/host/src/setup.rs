@@ -36,8 +36,6 @@ pub struct Local {
     pub mistakes: Vec<Mistake>,
     /// Why `flags` may differ from the settings with which the member starts, such as a file that cannot be parsed.
     pub doubts: Vec<String>,
-    /// Another service that may run the machine's real member, so that this one may be left over.
-    pub other_service: Option<String>,
     pub supervisor: Supervisor,
     /// The member was not set up by a known installer and does not use the default port, or another process has that
     /// port. So only doctor may select it automatically.

@@ -25,7 +25,7 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
             .hint("run `dolmen doctor`, or give the settings as flags in place of --local"));
     };
     connect::require_certain(&member)?;
-    if let Some(unit) = member.other_service.as_deref().map(escape::name) {
+    if let Some(unit) = dolmen_host::other_member_service(&member).as_deref().map(escape::name) {
         let problem = format!("one is set up in {}, and {unit}.service may run another", member.source);
         return Err(Failure::new(2, format!("--local: cannot tell which is the member: {problem}"))
             .hint("in place of --local, give the member's --name, --data-dir, --initial-cluster and --initial-advertise-peer-urls"));
