@@ -13,6 +13,8 @@ use crate::Error;
 
 /// The unit in which a disk fails.
 const BLOCK_BYTES: usize = 4096;
+/// The smallest unit in which a disk writes, or loses a write.
+pub(crate) const SECTOR_BYTES: usize = 512;
 /// A segment of the log or the store is never longer. The rest of a file is ignored.
 const MAX_SEGMENT_BYTES: u64 = 2 << 30;
 

@@ -10,15 +10,12 @@ use dolmen_types::{LogPosition, MemberId};
 use dolmen_wal::{Metadata, Piece, Synced};
 use prost::Message;
 
-use crate::files::{Files, Place, read_segment};
+use crate::files::{Files, Place, SECTOR_BYTES, read_segment};
 use crate::request::{Kind, Request};
 use crate::{Error, Progress, Step};
 
 /// No real log has an index above this, and sums of such indexes do not overflow.
 pub(crate) const MAX_INDEX: u64 = 1 << 62;
-
-/// The smallest unit that a disk writes.
-const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoggedEntry {

@@ -6,12 +6,11 @@ use dolmen_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use crate::Error;
+use crate::files::SECTOR_BYTES;
 use crate::log::{Log, LoggedEntry};
 use crate::records::{Condition, KeyId, RecordId, Records};
 use crate::request::Kind;
 
-/// The unit in which a disk loses a write.
-const SECTOR_BYTES: usize = 512;
 /// A stored value is compared with a logged one of the same key and length that begins with the same bytes.
 const PREFIX_BYTES: usize = 16;
 /// Fewer bytes of a sector say nothing about it.
