@@ -5,7 +5,7 @@
 use super::Host;
 use super::command::seems_to_run_member;
 use super::settings::Variable;
-use super::unit::Service;
+use super::unit::{Service, names_packaged_file};
 use crate::Local;
 use crate::processes::member_arguments;
 
@@ -49,14 +49,13 @@ impl Host {
 impl Service {
     /// Whether it has more than the default settings of a package, which may be installed only for its tools.
     fn is_configured(&self) -> bool {
-        let is_packaged = |file: &str| file.contains("/lib/systemd/");
         let is_own = |Variable { name, file, .. }: &Variable| {
-            name.starts_with("ETCD_") && (name.ends_with("_URLS") || !is_packaged(file))
+            name.starts_with("ETCD_") && (name.ends_with("_URLS") || !names_packaged_file(file))
         };
         let has_own_command = match member_arguments(&self.start.arguments) {
             // The settings of a template's instances are not known.
             Some(arguments) => !arguments.is_empty() || self.unit.name.ends_with('@'),
-            None => !is_packaged(&self.start.file),
+            None => !names_packaged_file(&self.start.file),
         };
         has_own_command || self.start.variables.iter().any(is_own)
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use super::connection::cluster_of;
 use super::settings::{Start, Variable};
+use super::unit::names_packaged_file;
 use super::{Host, is_trusted};
 use crate::processes::{Process, member_arguments};
 use crate::setup::socket_address;
@@ -68,7 +69,7 @@ impl Host {
         let service = Some(self.service(name)).filter(|service| !service.is_incomplete)?;
         let arguments = member_arguments(&service.start.arguments)?;
         let has_settings = !arguments.is_empty() || service.start.variable("ETCD_LISTEN_CLIENT_URLS").is_some();
-        let is_packaged = service.start.file.contains("/lib/systemd/") && !has_settings;
+        let is_packaged = names_packaged_file(&service.start.file) && !has_settings;
         let is_wanted = self.is_enabled(name) || !["", "inactive"].contains(&UnitState::of(name).get("ActiveState"));
         let rank = match (is_wanted, is_packaged) {
             (true, false) => Rank::Wanted,

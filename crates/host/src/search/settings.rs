@@ -7,6 +7,7 @@ use dolmen_flags::old::{Replacement, find_old};
 use dolmen_flags::{FlagKind, SettingsError, file};
 
 use super::Host;
+use super::unit::names_packaged_file;
 use crate::Local;
 
 /// Flags by name, without dashes.
@@ -94,7 +95,7 @@ impl Start {
         }
         // A package's unit holds only defaults. Changes belong in another file, so the unit is not reported as the
         // origin.
-        origins.retain(|_, origin| !(origin.starts_with("ETCD_") && origin.contains("/lib/systemd/")));
+        origins.retain(|_, origin| !(origin.starts_with("ETCD_") && names_packaged_file(origin)));
         origins
     }
 }

@@ -23,6 +23,11 @@ const UNIT_DIRS: [&str; 6] = [
 ];
 const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 
+/// Whether `text` names a file in the unit directories of packages, as opposed to those of the administrator.
+pub(super) fn names_packaged_file(text: &str) -> bool {
+    text.contains("/lib/systemd/")
+}
+
 #[derive(Default)]
 pub struct Service {
     pub unit: Unit,
