@@ -153,11 +153,16 @@ fn local_stands_for_the_connection_flags_that_are_not_given() {
     Machine::without_member().run("dolmen ctl --local get a").exits(2).names("--local");
 }
 
+/// Saves a snapshot of `source`, and returns the command that restores it with `--local`.
+fn restore_command(source: &Machine) -> String {
+    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
+    format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display())
+}
+
 #[test]
 fn a_restore_takes_the_settings_of_the_local_member() {
     let source = Machine::start(1, &[]);
-    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
-    let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
+    let restore = restore_command(&source);
     let machine = Machine::without_member();
     machine.run(&restore).exits(2).names("--local");
 
@@ -183,8 +188,7 @@ fn a_restore_takes_the_settings_of_the_local_member() {
 #[test]
 fn a_restore_does_not_take_the_settings_of_a_unit_that_another_has_replaced() {
     let source = Machine::start(1, &[]);
-    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
-    let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
+    let restore = restore_command(&source);
     let machine = Machine::without_member();
     machine.write("lib/systemd/system/etcd.service", "EnvironmentFile=-/etc/default/etcd\nExecStart=/usr/bin/etcd");
     machine.write("etc/default/etcd", "ETCD_DATA_DIR=/data");
@@ -250,8 +254,7 @@ fn mask(machine: &Machine, unit: &str) {
 #[test]
 fn a_restore_does_not_take_a_leftover_unit_for_the_disabled_member() {
     let source = Machine::start(1, &[]);
-    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
-    let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
+    let restore = restore_command(&source);
     let refuses = |machine: &Machine| {
         machine.run(&restore).exits(2);
         for dir in ["packaged", "data", "var/lib/dolmen"] {
@@ -307,8 +310,7 @@ fn a_restore_does_not_take_a_leftover_unit_for_the_disabled_member() {
 #[test]
 fn a_restore_passes_over_units_that_cannot_be_the_member() {
     let source = Machine::start(1, &[]);
-    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
-    let plan = format!("dolmen restore {} --local --plan", source.folder.path().join("snapshot.db").display());
+    let plan = format!("{} --plan", restore_command(&source));
     let chooses = |machine: &Machine, dir: &str| {
         let line = format!("the data directory is {}\n", machine.folder.path().join(dir).display());
         machine.run(&plan).ok().names(&line);
@@ -343,8 +345,7 @@ fn a_restore_passes_over_units_that_cannot_be_the_member() {
 #[test]
 fn local_reads_values_of_several_lines_and_writes_nothing_on_uncertain_settings() {
     let source = Machine::start(1, &[]);
-    source.run(&format!("dolmen ctl --local {ROOT} snapshot save snapshot.db")).ok();
-    let restore = format!("dolmen restore {} --local", source.folder.path().join("snapshot.db").display());
+    let restore = restore_command(&source);
     let machine = Machine::without_member();
     machine.write("etc/systemd/system/dolmen.service", UNIT);
     let unclosed = "DAEMON_ARGS=\"\n  --name=m1\n  --data-dir=/data\n";
