@@ -11,6 +11,10 @@ use crate::connect;
 const MEMBER_FLAGS: [&str; 6] =
     ["name", "data-dir", "wal-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
 
+/// How to restore a member whose settings `--local` cannot choose.
+const WITHOUT_LOCAL: &str = "in place of --local, give the member's --name, --data-dir, --initial-cluster and \
+    --initial-advertise-peer-urls; add --wal-dir and --initial-cluster-token if it has them, and --repo to restore a backup";
+
 /// The server's other ways to learn the members.
 const DISCOVERY_FLAGS: [&str; 3] = ["discovery", "discovery-srv", "discovery-endpoints"];
 
@@ -27,8 +31,7 @@ pub fn complete(call: &Call) -> Result<Call, Failure> {
     connect::require_certain(&member)?;
     if let Some(unit) = dolmen_host::other_member_service(&member).as_deref().map(escape::name) {
         let problem = format!("one is set up in {}, and {unit}.service may run another", member.source);
-        return Err(Failure::new(2, format!("--local: cannot tell which is the member: {problem}"))
-            .hint("in place of --local, give the member's --name, --data-dir, --initial-cluster and --initial-advertise-peer-urls"));
+        return Err(Failure::new(2, format!("--local: cannot tell which is the member: {problem}")).hint(WITHOUT_LOCAL));
     }
     if let Some(flag) = MEMBER_FLAGS.into_iter().find(|flag| !call.changed(flag) && is_unknown(&member, flag)) {
         return Err(Failure::new(2, format!("--local: {} does not tell the member's --{flag}", member.source))
