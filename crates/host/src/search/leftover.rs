@@ -9,6 +9,9 @@ use super::unit::{Service, names_packaged_file};
 use crate::Local;
 use crate::processes::member_arguments;
 
+/// The values in the untouched `/etc/etcd/etcd.conf` of Red Hat's package. Older units repeat them as flags.
+const RED_HAT_DEFAULTS: [&str; 3] = ["default", "/var/lib/etcd/default.etcd", "http://localhost:2379"];
+
 impl Host {
     /// A service that may run the real member in place of `found`.
     pub(super) fn other_member_service(&self, found: &Local) -> Option<String> {
@@ -28,7 +31,8 @@ impl Host {
                 seems_so && other.is_configured() && !is_in_use && !other.environment_files.contains(&found.source)
             }
         };
-        let mut others = self.service_names().into_iter().filter(|other| other != name && !self.is_masked(other));
+        let is_own_unit = |other: &str| other == name || other.ends_with('@') && name.starts_with(other);
+        let mut others = self.service_names().into_iter().filter(|other| !is_own_unit(other) && !self.is_masked(other));
         others.find(|other| may_be_member(self.service(other)))
     }
 
@@ -49,13 +53,16 @@ impl Host {
 impl Service {
     /// Whether it has more than the default settings of a package, which may be installed only for its tools.
     fn is_configured(&self) -> bool {
-        let is_own = |Variable { name, file, .. }: &Variable| {
-            name.starts_with("ETCD_") && (name.ends_with("_URLS") || !names_packaged_file(file))
+        let is_packaged = names_packaged_file(&self.start.file);
+        let is_default = |value: &str| is_packaged && RED_HAT_DEFAULTS.contains(&value);
+        let is_own = |Variable { name, value, file, .. }: &Variable| {
+            name.starts_with("ETCD_") && !is_default(value) && (name.ends_with("_URLS") || !names_packaged_file(file))
         };
+        let is_own_flag = |argument: &String| !argument.split_once('=').is_some_and(|(_, value)| is_default(value));
         let has_own_command = match member_arguments(&self.start.arguments) {
             // The settings of a template's instances are not known.
-            Some(arguments) => !arguments.is_empty() || self.unit.name.ends_with('@'),
-            None => !names_packaged_file(&self.start.file),
+            Some(arguments) => arguments.iter().any(is_own_flag) || self.unit.name.ends_with('@'),
+            None => !is_packaged,
         };
         has_own_command || self.start.variables.iter().any(is_own)
     }

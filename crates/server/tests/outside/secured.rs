@@ -340,6 +340,41 @@ fn a_restore_passes_over_units_that_cannot_be_the_member() {
     chooses(&kept, "packaged");
     mask(&masked, "etcd.service");
     chooses(&masked, "var/lib/dolmen");
+
+    // An instance's own template is no second unit.
+    let machine = Machine::without_member();
+    machine.write("etc/systemd/system/etcd@.service", "ExecStart=/usr/bin/etcd --name=a --data-dir=/data");
+    machine.write("etc/systemd/system/multi-user.target.wants/etcd@a.service", "");
+    chooses(&machine, "data");
+}
+
+#[test]
+fn a_restore_does_not_count_the_defaults_of_red_hat_as_settings() {
+    let source = Machine::start(1, &[]);
+    let plan = format!("{} --plan", restore_command(&source));
+    let defaults = "ETCD_NAME=default\nETCD_DATA_DIR=\"/var/lib/etcd/default.etcd\"\n\
+        ETCD_LISTEN_CLIENT_URLS=\"http://localhost:2379\"\nETCD_ADVERTISE_CLIENT_URLS=\"http://localhost:2379\"\n";
+    for flags in ["", r#" --name=\"${ETCD_NAME}\" --data-dir=\"${ETCD_DATA_DIR}\""#] {
+        let machine = Machine::without_member();
+        let chooses = |dir: &str| {
+            let line = format!("the data directory is {}\n", machine.folder.path().join(dir).display());
+            machine.run(&plan).ok().names(&line);
+        };
+        let start = format!("ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd{flags}\"");
+        machine.write("usr/lib/systemd/system/etcd.service", &format!("EnvironmentFile=-/etc/etcd/etcd.conf\n{start}"));
+        machine.write("etc/etcd/etcd.conf", defaults);
+        chooses("var/lib/etcd/default.etcd");
+
+        machine.write("usr/lib/systemd/system/dolmen.service", DOLMEN_UNIT);
+        machine.run(&plan).exits(2).names("cannot tell which is the member");
+
+        machine.write("etc/etcd/etcd.conf", &defaults.replace("NAME=default", "NAME=m1"));
+        chooses("var/lib/etcd/default.etcd");
+
+        machine.write("etc/etcd/etcd.conf", defaults);
+        machine.write("etc/default/dolmen", "ETCD_NAME=m1");
+        chooses("var/lib/dolmen");
+    }
 }
 
 #[test]
