@@ -81,6 +81,7 @@ func run() error {
 		}
 		sent++
 		first, second := one.send(servers[0]), one.send(servers[1])
+		normalizeTimeout(first)
 		complete(one, first, names)
 		if *verbose {
 			fmt.Printf("%s\n  %v\n", one, first)
@@ -124,6 +125,18 @@ type answer struct {
 	// One for each line.
 	Bodies []any
 	Error  string
+}
+
+// normalizeTimeout gives the usual message to a call that has timed out in Go etcd. Its gateway and its gRPC server each
+// have a timer for the call, and the message depends on which of them fires first.
+func normalizeTimeout(said answer) {
+	const deadlineExceeded = json.Number("4")
+	const reset = "stream terminated by RST_STREAM with error code: CANCEL"
+	for _, body := range said.Bodies {
+		if object, ok := body.(map[string]any); ok && object["code"] == deadlineExceeded && object["message"] == reset {
+			object["message"] = context.DeadlineExceeded.Error()
+		}
+	}
 }
 
 func (one request) send(server string) answer {
