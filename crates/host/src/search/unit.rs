@@ -176,7 +176,7 @@ impl Host {
     }
 
     /// The paths that match a pattern with wildcards, sorted.
-    fn matching(&self, pattern: &str) -> Result<Vec<String>, String> {
+    pub(super) fn matching(&self, pattern: &str) -> Result<Vec<String>, String> {
         let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
         let failed = |error: &dyn std::fmt::Display| format!("cannot list the files of {pattern}: {error}");
         let paths = glob::glob_with(&(glob::Pattern::escape(&self.root) + pattern), options);

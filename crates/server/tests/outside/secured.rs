@@ -251,6 +251,12 @@ fn mask(machine: &Machine, unit: &str) {
     std::os::unix::fs::symlink("/dev/null", units.join(unit)).expect("a link");
 }
 
+/// Checks the data directory in the `plan` of a restore.
+fn chooses(machine: &Machine, plan: &str, dir: &str) {
+    let line = format!("the data directory is {}\n", machine.folder.path().join(dir).display());
+    machine.run(plan).ok().names(&line);
+}
+
 #[test]
 fn a_restore_does_not_take_a_leftover_unit_for_the_disabled_member() {
     let source = Machine::start(1, &[]);
@@ -297,6 +303,22 @@ fn a_restore_does_not_take_a_leftover_unit_for_the_disabled_member() {
         refuses(&machine);
     }
 
+    // The member is etcd, and a trial has left a directory. etcd has settings of its own, or a directory too.
+    for (settings, dirs) in [("ETCD_NAME=m1", &["var/lib/dolmen"][..]), ("", &["var/lib/dolmen", "packaged"])] {
+        let machine = with_packages(settings);
+        machine.write("etc/default/dolmen", "ETCD_NAME=trial");
+        for dir in dirs {
+            has_used(&machine, dir);
+        }
+        refuses(&machine);
+    }
+
+    // The member is an enabled etcd with its default settings, and has lost its directory.
+    let machine = with_packages("");
+    machine.write(ENABLED_ETCD, "");
+    machine.write("etc/default/dolmen", "ETCD_NAME=trial");
+    refuses(&machine);
+
     // The member is Dolmen with its default settings.
     let (machine, masked) = (with_packages(""), with_packages("ETCD_NAME=old"));
     mask(&masked, "etcd.service");
@@ -311,10 +333,6 @@ fn a_restore_does_not_take_a_leftover_unit_for_the_disabled_member() {
 fn a_restore_passes_over_units_that_cannot_be_the_member() {
     let source = Machine::start(1, &[]);
     let plan = format!("{} --plan", restore_command(&source));
-    let chooses = |machine: &Machine, dir: &str| {
-        let line = format!("the data directory is {}\n", machine.folder.path().join(dir).display());
-        machine.run(&plan).ok().names(&line);
-    };
 
     // Dolmen is installed for its tools, and a timer makes backups.
     let machine = with_packages("");
@@ -324,28 +342,55 @@ fn a_restore_passes_over_units_that_cannot_be_the_member() {
         "ExecStart=/usr/bin/docker run etcd:3 etcdctl snapshot save x",
     );
     machine.write("etc/systemd/system/etcd-backup.timer", "");
-    chooses(&machine, "packaged");
+    chooses(&machine, &plan, "packaged");
 
     // A new machine has no data directory yet.
-    chooses(&with_packages("ETCD_NAME=m1"), "packaged");
+    chooses(&with_packages("ETCD_NAME=m1"), &plan, "packaged");
 
-    // A migration has moved the data, kept it in place, or masked etcd.
-    let [moved, kept, masked] = ["", "\nETCD_DATA_DIR=/packaged", ""].map(|dir| {
+    // A migration has kept the data in place, or masked etcd.
+    let [kept, masked] = ["\nETCD_DATA_DIR=/packaged", ""].map(|dir| {
         let machine = with_packages("ETCD_NAME=m1");
         machine.write("etc/default/dolmen", &format!("ETCD_NAME=m1{dir}"));
         machine
     });
-    has_used(&moved, "var/lib/dolmen");
-    chooses(&moved, "var/lib/dolmen");
-    chooses(&kept, "packaged");
+    chooses(&kept, &plan, "packaged");
     mask(&masked, "etcd.service");
-    chooses(&masked, "var/lib/dolmen");
+    chooses(&masked, &plan, "var/lib/dolmen");
 
     // An instance's own template is no second unit.
     let machine = Machine::without_member();
     machine.write("etc/systemd/system/etcd@.service", "ExecStart=/usr/bin/etcd --name=a --data-dir=/data");
     machine.write("etc/systemd/system/multi-user.target.wants/etcd@a.service", "");
-    chooses(&machine, "data");
+    chooses(&machine, &plan, "data");
+}
+
+#[test]
+fn a_restore_does_not_take_one_of_two_instances() {
+    let source = Machine::start(1, &[]);
+    let plan = format!("{} --plan", restore_command(&source));
+    let enabled = |instance: &str| format!("etc/systemd/system/multi-user.target.wants/etcd@{instance}.service");
+    for (template, file, settings) in [
+        ("EnvironmentFile=/etc/etcd/%i.conf\nExecStart=/usr/bin/etcd", "etc/etcd/%i.conf", "ETCD_DATA_DIR=/%i"),
+        ("ExecStart=/usr/bin/etcd --config-file=/etc/etcd-%i.yml", "etc/etcd-%i.yml", "data-dir: /%i"),
+        ("ExecStart=/usr/bin/etcd", "etc/systemd/system/etcd@%i.service.d/a.conf", "Environment=ETCD_DATA_DIR=/%i"),
+    ] {
+        // The second name also occurs in other parts of the paths.
+        for instance in ["events", "c"] {
+            let machine = Machine::without_member();
+            let set_up = |name: &str| machine.write(&file.replace("%i", name), &settings.replace("%i", name));
+            machine.write("etc/systemd/system/etcd@.service", template);
+            set_up(instance);
+            machine.write(&enabled(instance), "");
+            has_used(&machine, instance);
+            chooses(&machine, &plan, instance);
+
+            // The other instance has lost its directory, and is disabled or not yet.
+            set_up("main");
+            machine.run(&plan).exits(2).names("cannot tell which is the member");
+            machine.write(&enabled("main"), "");
+            machine.run(&plan).exits(2);
+        }
+    }
 }
 
 #[test]
@@ -356,24 +401,20 @@ fn a_restore_does_not_count_the_defaults_of_red_hat_as_settings() {
         ETCD_LISTEN_CLIENT_URLS=\"http://localhost:2379\"\nETCD_ADVERTISE_CLIENT_URLS=\"http://localhost:2379\"\n";
     for flags in ["", r#" --name=\"${ETCD_NAME}\" --data-dir=\"${ETCD_DATA_DIR}\""#] {
         let machine = Machine::without_member();
-        let chooses = |dir: &str| {
-            let line = format!("the data directory is {}\n", machine.folder.path().join(dir).display());
-            machine.run(&plan).ok().names(&line);
-        };
         let start = format!("ExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd{flags}\"");
         machine.write("usr/lib/systemd/system/etcd.service", &format!("EnvironmentFile=-/etc/etcd/etcd.conf\n{start}"));
         machine.write("etc/etcd/etcd.conf", defaults);
-        chooses("var/lib/etcd/default.etcd");
+        chooses(&machine, &plan, "var/lib/etcd/default.etcd");
 
         machine.write("usr/lib/systemd/system/dolmen.service", DOLMEN_UNIT);
         machine.run(&plan).exits(2).names("cannot tell which is the member");
 
         machine.write("etc/etcd/etcd.conf", &defaults.replace("NAME=default", "NAME=m1"));
-        chooses("var/lib/etcd/default.etcd");
+        chooses(&machine, &plan, "var/lib/etcd/default.etcd");
 
         machine.write("etc/etcd/etcd.conf", defaults);
         machine.write("etc/default/dolmen", "ETCD_NAME=m1");
-        chooses("var/lib/dolmen");
+        chooses(&machine, &plan, "var/lib/dolmen");
     }
 }
 
