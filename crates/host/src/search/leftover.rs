@@ -21,7 +21,7 @@ impl Host {
         let own_dir = found.path("data-dir");
         let is_set_up = self.service(name).is_configured() && !self.is_masked(name);
         let is_in_use = is_set_up && (name == "dolmen" || self.is_enabled(name));
-        let has_been_used = is_set_up || own_dir.is_some_and(Path::exists);
+        let has_been_used = is_set_up || self.is_enabled(name) || own_dir.is_some_and(Path::exists);
         let may_be_member = |other: Service| {
             let is_job = other.unit.directive("Type") == "oneshot" || self.has_timer(&other.unit.name);
             if is_job {
@@ -32,7 +32,8 @@ impl Host {
                 let is_wanted = other.is_configured() || self.is_enabled(&other.unit.name);
                 let other_dir = self.data_dir(other);
                 let is_same_member = own_dir.is_some() && other_dir.as_deref() == own_dir;
-                !is_same_member && (is_wanted || other_dir.is_some_and(|dir| dir.exists()) || !has_been_used)
+                let may_have_dir = other_dir.is_none_or(|dir| dir.try_exists().unwrap_or(true));
+                !is_same_member && (is_wanted || may_have_dir || !has_been_used)
             } else {
                 // This is a guess, which an exporter can match too.
                 let seems_so = other.unit.name.contains("etcd") && seems_to_run_member(&other.start);
@@ -80,6 +81,8 @@ impl Service {
             Some(arguments) => arguments.iter().any(is_own_flag) || self.is_template(),
             None => !is_packaged,
         };
-        has_own_command || self.start.variables.iter().any(is_own)
+        let has_own_drop_in =
+            self.unit.files.iter().any(|file| file.contains(".service.d/") && !names_packaged_file(file));
+        has_own_command || has_own_drop_in || self.start.variables.iter().any(is_own)
     }
 }

@@ -313,10 +313,18 @@ fn a_restore_does_not_take_a_leftover_unit_for_the_disabled_member() {
         refuses(&machine);
     }
 
-    // The member is an enabled etcd with its default settings, and has lost its directory.
+    // The member is etcd with its default settings, and has lost its directory. It is enabled, or has a drop-in.
+    for (file, text) in [(ENABLED_ETCD, ""), ("etc/systemd/system/etcd.service.d/own.conf", "LimitNOFILE=4096")] {
+        let machine = with_packages("");
+        machine.write(file, text);
+        machine.write("etc/default/dolmen", "ETCD_NAME=trial");
+        refuses(&machine);
+    }
+
+    // The member is Dolmen, and the file with its settings is lost too.
     let machine = with_packages("");
-    machine.write(ENABLED_ETCD, "");
-    machine.write("etc/default/dolmen", "ETCD_NAME=trial");
+    machine.write("lib/systemd/system/dolmen.service", &DOLMEN_UNIT.replace("EnvironmentFile=-", "EnvironmentFile="));
+    has_used(&machine, "packaged");
     refuses(&machine);
 
     // The member is Dolmen with its default settings.
@@ -346,6 +354,11 @@ fn a_restore_passes_over_units_that_cannot_be_the_member() {
 
     // A new machine has no data directory yet.
     chooses(&with_packages("ETCD_NAME=m1"), &plan, "packaged");
+
+    // Only etcd is enabled.
+    let machine = with_packages("");
+    machine.write(ENABLED_ETCD, "");
+    chooses(&machine, &plan, "packaged");
 
     // A migration has kept the data in place, or masked etcd.
     let [kept, masked] = ["\nETCD_DATA_DIR=/packaged", ""].map(|dir| {
