@@ -2,6 +2,7 @@
 //! Where systemd runs, it is asked for what the files do not show: which of them apply, and what specifiers mean.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::path::Path;
 
 use dolmen_flags::file;
@@ -177,11 +178,16 @@ impl Host {
 
     /// The paths that match a pattern with wildcards, sorted.
     pub(super) fn matching(&self, pattern: &str) -> Result<Vec<String>, String> {
-        let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
         let failed = |error: &dyn std::fmt::Display| format!("cannot list the files of {pattern}: {error}");
-        let paths = glob::glob_with(&(glob::Pattern::escape(&self.root) + pattern), options);
-        let paths = paths.map_err(|error| failed(&error))?;
-        paths.map(|path| path.map(|path| path.display().to_string()).map_err(|error| failed(&error))).collect()
+        let paths = glob::glob(&(glob::Pattern::escape(&self.root) + pattern)).map_err(|error| failed(&error))?;
+        let mut paths = paths.collect::<Result<Vec<_>, _>>().map_err(|error| failed(&error))?;
+        // No wildcard matches a leading dot. The library's option for that panics at a name that is not UTF-8.
+        let is_hidden = |name: &OsStr| name.as_encoded_bytes().starts_with(b".");
+        paths.retain(|path| {
+            let mut names = path.iter().rev().zip(Path::new(pattern).iter().rev());
+            names.all(|(name, wanted)| !is_hidden(name) || is_hidden(wanted))
+        });
+        Ok(paths.iter().map(|path| path.display().to_string()).collect())
     }
 
     fn with_specifiers(&self, text: &str, name: &str) -> String {

@@ -1,5 +1,7 @@
 //! The commands on a member's machine, with mutual TLS and users. `DOLMEN_HOST_ROOT` makes a folder that machine.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
 use dolmen_harness::ports;
@@ -384,6 +386,7 @@ fn a_restore_does_not_take_one_of_two_instances() {
     let enabled = |instance: &str| format!("etc/systemd/system/multi-user.target.wants/etcd@{instance}.service");
     for (template, file, settings) in [
         ("EnvironmentFile=/etc/etcd/%i.conf\nExecStart=/usr/bin/etcd", "etc/etcd/%i.conf", "ETCD_DATA_DIR=/%i"),
+        ("EnvironmentFile=/etc/.%i.env\nExecStart=/usr/bin/etcd", "etc/.%i.env", "ETCD_DATA_DIR=/%i"),
         ("ExecStart=/usr/bin/etcd --config-file=/etc/etcd-%i.yml", "etc/etcd-%i.yml", "data-dir: /%i"),
         ("ExecStart=/usr/bin/etcd", "etc/systemd/system/etcd@%i.service.d/a.conf", "Environment=ETCD_DATA_DIR=/%i"),
     ] {
@@ -393,6 +396,9 @@ fn a_restore_does_not_take_one_of_two_instances() {
             let set_up = |name: &str| machine.write(&file.replace("%i", name), &settings.replace("%i", name));
             machine.write("etc/systemd/system/etcd@.service", template);
             set_up(instance);
+            // Neither a hidden file nor one whose name is not UTF-8 belongs to an instance.
+            machine.write("etc/etcd/.old.conf", "");
+            std::fs::write(machine.folder.path().join(OsStr::from_bytes(b"etc/etcd/\xff")), "").expect("a file");
             machine.write(&enabled(instance), "");
             has_used(&machine, instance);
             chooses(&machine, &plan, instance);
