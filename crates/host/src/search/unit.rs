@@ -179,12 +179,13 @@ impl Host {
     /// The paths that match a pattern with wildcards, sorted.
     pub(super) fn matching(&self, pattern: &str) -> Result<Vec<String>, String> {
         let failed = |error: &dyn std::fmt::Display| format!("cannot list the files of {pattern}: {error}");
-        let paths = glob::glob(&(glob::Pattern::escape(&self.root) + pattern)).map_err(|error| failed(&error))?;
+        let below_root = glob::Pattern::escape(&self.root) + pattern;
+        let paths = glob::glob(&below_root).map_err(|error| failed(&error))?;
         let mut paths = paths.collect::<Result<Vec<_>, _>>().map_err(|error| failed(&error))?;
         // No wildcard matches a leading dot. The library's option for that panics at a name that is not UTF-8.
         let is_hidden = |name: &OsStr| name.as_encoded_bytes().starts_with(b".");
         paths.retain(|path| {
-            let mut names = path.iter().rev().zip(Path::new(pattern).iter().rev());
+            let mut names = path.iter().rev().zip(Path::new(&below_root).iter().rev());
             names.all(|(name, wanted)| !is_hidden(name) || is_hidden(wanted))
         });
         Ok(paths.iter().map(|path| path.display().to_string()).collect())
