@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use dolmen_proto::etcdserverpb::PutRequest;
 use dolmen_types::KeyRange;
 
 use self::history::{Content, History, LaterComparison, Step};
@@ -94,6 +95,20 @@ impl Audit<'_> {
                 KeyRange::Single(key) => self.history(account, key)?.take(&step),
                 range => self.delete_range(range, &step),
             }
+            if let Some((put, place)) = step.put.filter(|_| write.guard == Guard::Revision(0)) {
+                self.check_creation(account, put, place)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A logged creation may have failed. But it has made the stored object if that has the same UID.
+    fn check_creation(&mut self, account: &Account<'_>, put: &PutRequest, place: Replacement) -> Result<(), Error> {
+        if let Some(history) = self.histories.get_mut(&put.key).filter(|history| history.may_be_damaged_copy_of(put))
+            && let Some(version) = account.version(self.evidence.records.key_id(&put.key))
+            && objects::is_created_by(&account.key_value(version)?, &put.value)
+        {
+            history.note_original(place);
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use dolmen_kubernetes::{Layout, is_malformed};
+use dolmen_kubernetes::{Decoded, Layout, decode, is_malformed};
 use dolmen_proto::mvccpb::KeyValue;
 
 use crate::Error;
@@ -11,10 +11,23 @@ use crate::account::{Account, Replacement};
 use crate::records::{Condition, KeyId, RecordId, Records};
 use crate::report::Reason;
 
+/// The length of the random UUID that an API server gives to each new object.
+const UID_BYTES: usize = 36;
+
 /// Whether it is an API server's object in a format that can be checked, and so not an encrypted one.
 pub(crate) fn is_object(stored: &KeyValue) -> bool {
     static LAYOUT: LazyLock<Layout> = LazyLock::new(Layout::default);
     dolmen_kubernetes::is_plain_object(&stored.value) && LAYOUT.name(&stored.key).is_some()
+}
+
+/// Whether `stored` is the first version of the object `created`. It may be too damaged to be decoded.
+pub(crate) fn is_created_by(stored: &KeyValue, created: &[u8]) -> bool {
+    if stored.version != 1 || !is_object(stored) {
+        return false;
+    }
+    let Decoded::Object(object) = decode(created) else { return false };
+    let uid = object["metadata"]["uid"].as_str().filter(|uid| uid.len() == UID_BYTES);
+    uid.is_some_and(|uid| stored.value.windows(UID_BYTES).any(|bytes| bytes == uid.as_bytes()))
 }
 
 /// Marks each malformed value that the log does not have too, and replaces it by the last well-formed version, if any.

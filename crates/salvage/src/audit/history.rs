@@ -103,6 +103,17 @@ impl History {
         }
     }
 
+    /// Whether the stored record has the length of this put's value, but other bytes.
+    pub(super) fn may_be_damaged_copy_of(&self, put: &PutRequest) -> bool {
+        let differs = |content: Content| content.len == put.value.len() && !content.may_come_from(put);
+        self.stored_at.is_some() && self.content.is_some_and(differs)
+    }
+
+    /// Notes a put that has certainly made the stored record, although that has another value now.
+    pub(super) fn note_original(&mut self, put: Replacement) {
+        (self.twin, self.is_made_in_log) = (Some(put), true);
+    }
+
     fn may_come_from(&self, step: &Step<'_>) -> bool {
         match (self.content, step.put) {
             (Some(content), Some((put, _))) => content.may_come_from(put),

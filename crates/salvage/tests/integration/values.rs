@@ -23,6 +23,34 @@ fn a_changed_byte_is_corrected_whatever_lease_or_comparison_its_put_has() {
     }
 }
 
+const POD: &str = "/registry/pods/shop/web";
+
+fn pod(uid: usize) -> String {
+    format!(r#"{{"apiVersion":"v1","metadata":{{"uid":"{uid:036}"}},"spec":"right value"}}"#)
+}
+
+#[test]
+fn a_changed_byte_is_corrected_in_an_object_whose_creation_is_the_first_write_of_the_log() {
+    // The second creation has failed.
+    let creations = vec![update(POD, &pod(1), 0), update(POD, &pod(2), 0)];
+    let member = aged(&puts("old"), &[creations, puts("key")].concat());
+    edit(&member.database(), |bytes| {
+        let offset = find(bytes, "right value").unwrap();
+        bytes[offset] ^= 1;
+    });
+    let (report, keys) = salvage(&member);
+    assert_eq!(doubts(&report), [(POD, Reason::Contradicted)]);
+    assert_eq!(keys[POD], pod(1));
+}
+
+#[test]
+fn a_failed_creation_with_another_uid_shows_no_damage() {
+    let member = aged(&[update(POD, &pod(1), 0)], &[vec![update(POD, &pod(2), 0)], puts("key")].concat());
+    let (report, keys) = salvage(&member);
+    assert_eq!(doubts(&report), []);
+    assert_eq!(keys[POD], pod(1));
+}
+
 /// Whether an object that no log has is reported as malformed.
 fn is_malformed(value: Vec<u8>) -> bool {
     let mut request = put("/registry/pods/shop/web", "", 0);
