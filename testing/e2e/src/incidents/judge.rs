@@ -111,6 +111,8 @@ impl Verdict {
                 }
             }
             if !unexpected.is_empty() {
+                // The other fields often have the cause, such as the evidence of doctor's findings.
+                println!("differs, {pair}: {}:\nold: {}\nnew: {}", name(new), old.outcome.stdout, new.outcome.stdout);
                 let runs = [shown("old", old), shown("new", new)].concat();
                 self.failures.push(format!("{}, {pair}:\n{}{runs}", name(new), unexpected.concat()));
             }
