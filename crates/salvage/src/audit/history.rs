@@ -68,6 +68,8 @@ pub(super) struct History {
     /// A put that can have made the stored record, and has another value of the same length.
     pub twin: Option<Replacement>,
     twin_compared: i64,
+    /// Whether `twin` has certainly made the record.
+    is_twin_certain: bool,
     later: LaterComparison,
     /// Whether the key exists after the inferred writes, if they show it, and the last revision that they compared
     /// with.
@@ -103,7 +105,7 @@ impl History {
         }
     }
 
-    /// Whether the stored record has the length of this put's value, but other bytes.
+    /// Whether the stored record has the length of this put's value, but other bytes or another lease.
     pub(super) fn may_be_damaged_copy_of(&self, put: &PutRequest) -> bool {
         let differs = |content: Content| content.len == put.value.len() && !content.may_come_from(put);
         self.stored_at.is_some() && self.content.is_some_and(differs)
@@ -111,7 +113,7 @@ impl History {
 
     /// Notes a put that has certainly made the stored record, although that has another value now.
     pub(super) fn note_original(&mut self, put: Replacement) {
-        (self.twin, self.is_made_in_log) = (Some(put), true);
+        (self.twin, self.is_twin_certain, self.is_made_in_log) = (Some(put), true, true);
     }
 
     fn may_come_from(&self, step: &Step<'_>) -> bool {
@@ -166,7 +168,7 @@ impl History {
             }
             Guard::Always | Guard::Unknown => put.lease == content.lease,
         };
-        if put.value.len() == content.len && (is_likelier || self.twin.is_none()) {
+        if put.value.len() == content.len && !self.is_twin_certain && (is_likelier || self.twin.is_none()) {
             self.twin = Some(place);
         }
     }

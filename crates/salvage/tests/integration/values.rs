@@ -31,8 +31,10 @@ fn pod(uid: usize) -> String {
 
 #[test]
 fn a_changed_byte_is_corrected_in_an_object_whose_creation_is_the_first_write_of_the_log() {
-    // The second creation has failed.
-    let creations = vec![update(POD, &pod(1), 0), update(POD, &pod(2), 0)];
+    // The later creations have failed. The result of the last one cannot be told from its own key.
+    let mut depends_on_other_key = update(POD, &pod(3), 1);
+    depends_on_other_key.txn.as_mut().unwrap().compare[0].key = "missing".into();
+    let creations = vec![update(POD, &pod(1), 0), update(POD, &pod(2), 0), depends_on_other_key];
     let member = aged(&puts("old"), &[creations, puts("key")].concat());
     edit(&member.database(), |bytes| {
         let offset = find(bytes, "right value").unwrap();
